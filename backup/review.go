@@ -9,7 +9,166 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/lineage"
 )
+
+// State is a store at one moment.
+type State struct {
+	Cluster  uint64
+	Revision int64
+	// Lineage is nil unless the store is a Keelson that knows where it comes from.
+	Lineage *lineage.Lineage
+}
+
+// Copy describes the backup to package standing.
+func (b Backup) Copy() standing.Copy {
+	c := standing.Copy{Cluster: b.Cluster, Revision: b.Revision, Point: b.Point, Accepted: b.Mark == Accepted}
+	if b.Mark == Buried {
+		c.Seen = standing.Missing
+	}
+	return c
+}
+
+// Standings returns how each backup stands to the store.
+func (s State) Standings(all []Backup) []standing.Standing {
+	return s.standingsWith(all, func(Backup) standing.Observation { return 0 })
+}
+
+// standingsWith is like Standings, for a caller that knows more than the marks.
+func (s State) standingsWith(all []Backup, seen func(Backup) standing.Observation) []standing.Standing {
+	copies := make([]standing.Copy, len(all))
+	for i, b := range all {
+		copies[i] = b.Copy()
+		copies[i].Seen = cmp.Or(seen(b), copies[i].Seen)
+	}
+	return standing.Of(standing.Reference{Cluster: s.Cluster, Revision: s.Revision, Lineage: s.Lineage}, copies)
+}
+
+// Standings returns how each backup stands to a store that is restored from b. The lineage is that of b, and may be nil.
+func (b Backup) Standings(l *lineage.Lineage, all []Backup) []standing.Standing {
+	all = slices.Clone(all)
+	for i := range all {
+		if b.Mark == Buried && all[i].Mark == Buried { // the marks are those of a store that lacks both
+			all[i].Mark = ""
+		}
+	}
+	return State{b.Cluster, b.Revision, l}.Standings(all)
+}
+
+// Review corrects the marks of the cluster's backups in a listing. If the target is not nil, Review also stores the changes there.
+// It returns the first error of a new mark.
+//
+// The listing must be older than s. Otherwise a backup that another server has just made would be marked as buried.
+func (s State) Review(ctx context.Context, t Target, all []Backup) error {
+	return s.updateMarks(ctx, t, all, s.Standings(all))
+}
+
+// updateMarks is Review for standings that the caller has found.
+func (s State) updateMarks(ctx context.Context, t Target, all []Backup, standings []standing.Standing) (failed error) {
+	for i, b := range all {
+		found := standings[i]
+		if b.Cluster != s.Cluster || found == standing.Accepted {
+			continue
+		}
+		all[i].Mark = ""
+		if found.Lacked() {
+			all[i].Mark = Buried
+		}
+		if all[i].Mark == b.Mark || t == nil || failed != nil {
+			continue
+		}
+		switch {
+		case found.Lacked():
+			failed = PutMark(ctx, t, b, Buried)
+		case found.Proven():
+			// The writes have returned, as after a restore of this backup. Anything short of proof leaves the stored mark alone.
+			_ = t.Remove(ctx, b.Name()+string(Buried)) // only the listings of commands show a mark that stays
+		}
+	}
+	return failed
+}
+
+// FindBuried returns the loss that a reviewed listing shows, or nil. A backup of the store's own cluster goes before one of a relative.
+func (s State) FindBuried(ctx context.Context, t Target, all []Backup) *BuriedError {
+	b, own := furthestBuried(ofCluster(s.Cluster, all))
+	if !own {
+		var lacked []Backup
+		for i, found := range s.Standings(all) {
+			if found.Lacked() && all[i].Cluster != s.Cluster {
+				lacked = append(lacked, all[i])
+			}
+		}
+		if len(lacked) == 0 {
+			return nil
+		}
+		b = slices.MaxFunc(lacked, byRevision)
+	}
+	e := &BuriedError{Backup: b, ofOther: !own}
+	if s.Standings([]Backup{b})[0] == standing.Buried {
+		theirs, _ := ReadLineage(ctx, t, b) // the point alone proves the loss
+		e.Loss = cmp.Or(s.Lineage.LossTo(theirs), lineage.Loss{Last: b.Point.Tally.Revision, Settings: b.Point.Tally.Revision == 0})
+	}
+	return e
+}
+
+// recallForgotten finds the backups whose writes the store has, although its lineage has dropped their generations. Without that, such
+// backups would never expire.
+//
+// It walks from the newest backup to the oldest. If the store has a backup's writes, it also has all that the backup has. So the lineage
+// that lies beside that backup can answer for the older ones.
+func (s State) recallForgotten(ctx context.Context, t Target, own []Backup) map[string]standing.Observation {
+	own = slices.DeleteFunc(slices.Clone(own), func(b Backup) bool { return !s.Lineage.Related(b.Point) })
+	slices.SortFunc(own, func(a, b Backup) int { return cmp.Compare(b.Point.Number, a.Point.Number) })
+	recalled := map[string]standing.Observation{}
+	var next Backup // the oldest so far that the store has
+	var older *lineage.Lineage
+	for _, b := range own {
+		standingBy := func(l *lineage.Lineage) standing.Standing {
+			return standing.OfOne(standing.Reference{Revision: s.Revision, Lineage: l}, standing.Copy{Revision: b.Revision, Point: b.Point})
+		}
+		switch standingBy(s.Lineage) {
+		case standing.Held, standing.Inherited:
+			next = b
+		case standing.Forgotten, standing.Raised:
+			if !standingBy(older).Proven() {
+				older, _ = ReadLineage(ctx, t, next) // after an error the backup stays, and the next retention tries again
+			}
+			if standingBy(older).Proven() {
+				recalled[b.Name()], next = standing.InStore, b
+			}
+		}
+	}
+	return recalled
+}
+
+// furthestBuried returns the buried backup with the highest revision.
+func furthestBuried(own []Backup) (Backup, bool) {
+	buried := withMark(own, Buried)
+	if len(buried) == 0 {
+		return Backup{}, false
+	}
+	return buried[0], true
+}
+
+// BuriedError means that a backup has writes that the store lacks. It wraps ErrFutureBackups.
+type BuriedError struct {
+	// Backup is the buried backup with the highest revision.
+	Backup Backup
+	// Loss is zero if the loss is not certain.
+	Loss lineage.Loss
+
+	ofOther bool // the backup is of another cluster
+}
+
+func (e *BuriedError) Error() string {
+	text := e.Loss.In("the snapshot "+e.Backup.Name()) + ": the store was rolled back to before that snapshot, or a clone uses this destination"
+	if e.ofOther {
+		return text + ". A clone needs a destination of its own"
+	}
+	return text + ", so no snapshot is removed"
+}
+
+func (e *BuriedError) Unwrap() error { return ErrFutureBackups }
 
 // ErrUnencrypted means that a backup without encryption would follow an encrypted one.
 var ErrUnencrypted = errors.New("the backups in this destination are encrypted, but there is no --backup-recipient")

@@ -1,9 +1,55 @@
+// Package backup stores backups on a schedule or on demand. They go to a target: a directory or an S3-compatible bucket.
+// A backup is an etcd database file, as returned by Maintenance.Snapshot, or an age file with one inside.
+// [Dir] and [S3] also hold the objects of a continuous backup, which they see as named bytes.
+//
+// The package sees a snapshot as bytes with a size, a revision and a lineage. It must not know about the store's log, etcd's API or members.
+// The caller provides the snapshots and decides which server is the leader. Only the leader makes backups.
+//
+// # Invariants
+//
+//   - A backup gets its final name only when it is complete and durable. Even after kill -9, no incomplete file has such a name.
+//   - A backup is valid only after it was read back and verified. An interrupted verification is repeated later.
+//   - Old backups are removed only after the new backup is verified.
+//     The new backup is never removed. Neither is a backup of another cluster, or a file that is not a backup.
+//   - The server never waits for a target, not even to start or stop. An attempt is aborted if the target hangs or is too slow.
+//     Only one attempt runs at a time.
+//   - The next backup's due time is computed from the backups in the target. So leader changes and restarts do not affect the schedule.
+//   - A backup with writes that the store lacks gets the [Mark] Buried. No backup of that cluster is removed until an operator
+//     has accepted the loss. Backups from before a restore are not removed without an operator either. Package standing decides
+//     both by the lineage, which is stored before its backup.
+//   - With Options.KeepEncrypted, no plain backup follows an encrypted one.
+//
+// # Files
+//
+// A backup is named keelson-CLUSTERID-UTCTIME-REVISION.db, or .db.age if it is encrypted. Its lineage is in a small file beside it,
+// whose name contains ".at-". That file is never encrypted, and a restore does not need it.
+//
+// # Encryption
+//
+// The package has only public keys. So it verifies a new encrypted backup by comparing it with the bytes that it sent. Of another
+// process's encrypted backup it can check only the header and the length. Plain and encrypted backups share one schedule and one
+// retention policy.
+//
+// # Time
+//
+// Schedules follow the wall clock, which may jump. So a [Runner] sleeps in short intervals and reads the clock after each.
+// A backup dated more than an hour in the future is not removed. One that is found with any future date does not affect the schedule.
+// If the clock stays in 1970, each run makes a backup after five minutes, unless nothing has changed.
+// Retention orders backups by revision, and takes a jump of the clock for one usual interval.
+//
+// # Concurrency
+//
+// Runner.Run must be called only once. The other methods of Runner, and all Targets, are safe for concurrent use.
 package backup
 
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"os"
+
+	"github.com/keelson-io/keelson/internal/base/scratch"
 )
 
 // Target is a directory or a folder in a bucket. [Dir] and [S3] implement it. It holds the scheduled snapshots, the continuous backup,
@@ -71,3 +117,37 @@ var (
 	// ErrStalled means that an operation was aborted because the target hung or was too slow.
 	ErrStalled = errors.New("backup: the target hangs or is too slow")
 )
+
+// Download copies an object of a target into a new file in dir (default: TMPDIR). The returned cleanup function removes the copy.
+// It checks only the size of the download. The caller must verify the SHA-256 at the end of the snapshot.
+func Download(ctx context.Context, t Target, name, dir string) (path string, cleanup func(), err error) {
+	temp, err := scratch.New(dir, "fetch")
+	if err != nil {
+		return "", nil, fmt.Errorf("backup: fetch %s%s: %w", t, name, err)
+	}
+	cleanup = func() { _ = temp.Remove() }
+	out, err := os.CreateTemp(temp.Path, "*.db")
+	if err == nil {
+		err = errors.Join(copyObject(ctx, t, name, out), out.Close())
+	}
+	if err != nil {
+		cleanup()
+		return "", nil, fmt.Errorf("backup: fetch %s%s: %w", t, name, err)
+	}
+	return out.Name(), cleanup, nil
+}
+
+func copyObject(ctx context.Context, t Target, name string, to io.Writer) error {
+	// An assertion to *S3 would link the S3 client into every caller.
+	if s, ok := t.(interface {
+		fetch(ctx context.Context, name string, to io.Writer) error
+	}); ok {
+		return s.fetch(ctx, name, to)
+	}
+	r, err := t.Open(ctx, name)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(to, r)
+	return errors.Join(err, r.Close())
+}

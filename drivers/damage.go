@@ -65,3 +65,10 @@ type Traces struct {
 	// Updates changes soon after a row is updated, also by the driver itself.
 	Updates int64
 }
+
+// Mender is a Checksummed log that takes back a damaged value from any source.
+type Mender interface {
+	// MendValue stores a value if it matches the checksum of the entry at a position, and reports whether it does. An entry that has
+	// no checksums, or has damage outside of its value, is never mended. A crash may bring the damage back.
+	MendValue(ctx context.Context, position int64, value []byte) (bool, error)
+}

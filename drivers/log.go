@@ -208,3 +208,150 @@ var (
 	// ErrClosed: the log was closed.
 	ErrClosed = errors.New("the log is closed")
 )
+
+// PresenceTTL is how long a server counts as alive after it has announced itself.
+const PresenceTTL = 15 * time.Second
+
+// Followed is a Log that other servers may append to. Its whole content may also be replaced by a newer state.
+//
+// Correctness depends on Load, Epoch, ScrubIn, and Append's check of the log's end. The method Moved is only an optimization: it
+// helps a server to notice changes to the log early.
+type Followed interface {
+	Log
+
+	// Load passes every entry of one snapshot of the log to fn, as Scan does, and returns the snapshot's bounds. Unlike Scan, Load sees
+	// a concurrent scrub completely or not at all. If Epoch returns the same value before and after Load, the snapshot belongs to that
+	// epoch. A driver may limit the life of the snapshot, and then returns ErrScrubbed if a scrub overtakes a slow Load.
+	Load(ctx context.Context, values bool, fn func([]Entry) error) (Bounds, error)
+
+	// Epoch returns the current epoch: a counter of the events that may have undone appends or scrubs, such as failovers. The counter
+	// increases when the Log learns of such an event. Epoch does not query the database, so the result may be stale. The only reliable
+	// check of the epoch is the one in ScrubIn.
+	Epoch() uint64
+
+	// ScrubIn is like Scrub, but atomically checks the epoch. If the database or this Log is in another epoch, ScrubIn removes nothing
+	// and returns ErrEpoch. Success proves that no earlier scrub of this epoch was lost.
+	ScrubIn(ctx context.Context, epoch uint64, positions []int64) error
+
+	// Moved waits until the log's end differs from the given end. This Log's own appends do not count. Moved returns when the
+	// database signals the change, or at the next poll.
+	Moved(ctx context.Context, than End) error
+}
+
+// Replica is a [Followed] with a full local copy of the log. Every entry in that copy is committed, even if the server that wrote
+// the entry has not received the acknowledgement yet.
+type Replica interface {
+	Followed
+
+	// Known returns the bounds of the local copy. Other servers may have newer entries.
+	Known() Bounds
+
+	// Halted returns a channel that is closed when this server stalls, for example because its disk hangs. A delay counts as a stall only
+	// once it is longer than the other servers' election timeout. During a stall, requests to this server block, and another server may
+	// become leader. After the stall has ended, Halted returns a new channel. Halted returns nil before the log has started.
+	Halted() <-chan struct{}
+}
+
+// Shared is a Log that several servers have open at once. There is no leader: each server may append at any time.
+type Shared interface {
+	Followed
+
+	// Hold gives this Log the sole right to append, which is called a turn. No other server can append until the turn is released or
+	// this Log's next Append ends. After a conflict, a writer calls Hold, reads the new entries, and appends without another conflict.
+	// Servers get their turns roughly in the order of their calls, so no server starves. An unused turn expires within a few seconds.
+	//
+	// Hold must not run concurrently with another Hold or Append of this Log. The errors are those of Append, except
+	// ErrConflict and ErrUncertain.
+	Hold(ctx context.Context) (Turn, error)
+
+	// Announce records that this server is alive or leaving. It returns the live servers, starting with the one that has run longest.
+	// The list includes this server, unless self.Leaving is set. A server counts as alive for PresenceTTL after its last announcement,
+	// by the database's clock.
+	Announce(ctx context.Context, self Server) ([]Server, error)
+}
+
+// Turn is the sole right to append, for a short time. See Shared.Hold.
+type Turn interface {
+	// Bounds returns the log's bounds, which do not change during the turn.
+	Bounds() Bounds
+	// Release ends the turn. It does nothing if an Append has ended it.
+	Release()
+}
+
+// Server describes one of the servers that share a log. Each server passes its own description to Shared.Announce.
+type Server struct {
+	// ID is the member ID, and Instance identifies the process. Two processes with one ID are a configuration error.
+	ID       uint64
+	Instance BatchID
+	// Info describes the server. It is opaque to drivers.
+	Info []byte
+	// Position is the last position that the server has applied.
+	Position int64
+	// Leaving is true if the server is shutting down.
+	Leaving bool
+}
+
+// Pipeliner is a Log that can take a batch before the outcome of the previous one is known. Such batches are "in flight". That saves
+// time if an append mostly waits for the network.
+type Pipeliner interface {
+	// Window says how the next batch should be sent. It is advice, and does not block.
+	Window() Window
+
+	// Submit begins an append. The parameter "after" is the end of the log, or the end of the last batch in flight. The batch enters
+	// the log only directly behind that end. So a batch that fails takes all later ones with it.
+	//
+	// The caller must call the returned function once, without delay, and may do so on another goroutine. It returns the outcome, under
+	// the rules DR3 and DR4. Until then the caller must not modify the batch, or call Append or Shared.Hold.
+	//
+	// Submit makes one attempt, and may refuse a batch that Append would take. Only one Submit may run at a time.
+	// It blocks while the log takes no more bytes.
+	Submit(ctx context.Context, after End, batch *Batch) (outcome func() error)
+}
+
+// Window limits the work that is in flight.
+type Window struct {
+	// Depth is how many batches may be in flight. Below 2, the caller should wait for all of them, and then use Append.
+	Depth int
+	// Gap is the least time between the starts of two batches that overlap, on average. A few may begin early after a lull.
+	Gap time.Duration
+}
+
+// Relaxer is a Log that can show a batch before the batch is durable. Such a batch is "ahead" of the disk.
+//
+//   - All reads see the batches that are ahead.
+//   - Batches become durable in their order. So a crash loses only the log's last batches.
+//   - Only a crash or Close drops a batch that is ahead. The log repeats a failed write, and refuses new batches meanwhile.
+//   - Append first syncs the batches that are ahead. Scrub takes only positions below the durable end.
+type Relaxer interface {
+	// AppendAhead is like Append, but does not touch the disk. The log must be reserved. The caller must limit how much is ahead.
+	AppendAhead(ctx context.Context, after End, batch *Batch) error
+
+	// Sync returns nil when all earlier batches are durable. After an error they may still become so.
+	Sync(ctx context.Context) error
+
+	// Reserve durably notes that batches may be ahead from now on. Versions of Keelson without this interface then refuse the log.
+	Reserve(ctx context.Context) error
+
+	// Release syncs the log, and takes that note back. It must not run at the same time as AppendAhead.
+	Release(ctx context.Context) error
+
+	Reservable
+}
+
+// Reservable is a Log that can have the note of Relaxer.Reserve.
+type Reservable interface {
+	// Reserved reports whether the log has the note. A log that has it when it is opened may have lost batches that readers have seen.
+	Reserved() bool
+}
+
+// IsReserved reports whether a log has the note of Relaxer.Reserve.
+func IsReserved(log Log) bool {
+	l, ok := log.(Reservable)
+	return ok && l.Reserved()
+}
+
+// ErrReserved refuses to turn a reserved log into a store that would give out its lost revisions again.
+var ErrReserved = errors.New("the last server of this store had --sync=relaxed, and did not stop cleanly: start keelson once with this --data-dir, and stop it")
+
+// ErrUnsynced says that a server has stopped with batches that were still ahead.
+var ErrUnsynced = errors.New("the last relaxed writes may be lost")

@@ -2,18 +2,26 @@ package etcdfile
 
 import (
 	"bufio"
+	"bytes"
+	"cmp"
+	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
 	"io/fs"
+	"maps"
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
 )
 
 // WAL summarizes the write-ahead log of an etcd member.
@@ -259,4 +267,255 @@ func numbersAndBytes(b []byte, bytes protowire.Number) (numbers [8]uint64, value
 		b = b[n:]
 	}
 	return numbers, value, true
+}
+
+var errLacks = errors.New("the database may lack a change")
+
+// covers reports whether f provably has every change of the write-ahead log in dir. The log must not end before Meta.Index.
+//
+// etcd 3.4 stores Meta.Index only together with a change of keys or users, and early versions of 3.5 skip it for some requests. So
+// their log can be ahead even after a clean stop. covers examines the entries after Meta.Index, which are called the tail:
+//
+//   - The keys in f are exactly those at Meta.Index. So a request for keys is harmless if it changes nothing when applied to f.
+//   - Leases, alarms, members, compactions and "auth enable" may be newer than Meta.Index. f must agree with the last request for each of them.
+//   - Any other request must only read, or belong to the version 2 API: see V2Keys.
+func (f *File) covers(dir string) (bool, error) {
+	var entries []entry
+	wal, err := readWAL(dir, func(e entry) error {
+		for len(entries) > 0 && entries[len(entries)-1].index >= e.index {
+			entries = entries[:len(entries)-1]
+		}
+		if e.index > f.meta.Index && f.meta.Version == "" { // from 3.6 on, a tail always means a kill
+			e.data = bytes.Clone(e.data)
+			entries = append(entries, e)
+		}
+		return nil
+	})
+	if err != nil || wal.Last != f.meta.Index+uint64(len(entries)) {
+		return false, err
+	}
+	t := tail{file: f, leases: map[int64]bool{}, alarms: map[alarm]bool{}, auth: f.meta.Auth.Enabled}
+	for _, e := range entries {
+		if err := t.add(e); errors.Is(err, errLacks) {
+			return false, nil
+		} else if err != nil {
+			return false, err
+		}
+	}
+	return t.agrees(), nil
+}
+
+type alarm struct {
+	member uint64
+	kind   pb.AlarmType
+}
+
+// tail collects the effects of the entries after Meta.Index.
+type tail struct {
+	file *File
+	keys liveKeys // empty until a request needs them
+	// leases and alarms say whether each lease or alarm exists after the tail's last request for it.
+	leases map[int64]bool
+	alarms map[alarm]bool
+	auth   bool // whether authentication is enabled after the tail
+}
+
+// add returns errLacks if the file may lack the entry's change.
+func (t *tail) add(e entry) error {
+	if e.kind != normalEntry {
+		return lacksUnless(t.hasMemberChange(e))
+	}
+	if _, v2 := parseV2(e); v2 || len(e.data) == 0 {
+		return nil
+	}
+	var r pb.InternalRaftRequest
+	if proto.Unmarshal(e.data, &r) != nil {
+		return errLacks
+	}
+	switch m := &t.file.meta; {
+	case r.LeaseGrant != nil:
+		t.leases[r.LeaseGrant.ID] = true
+	case r.Alarm != nil:
+		if r.Alarm.Action != pb.AlarmRequest_GET && r.Alarm.Alarm != pb.AlarmType_NONE {
+			t.alarms[alarm{r.Alarm.MemberID, r.Alarm.Alarm}] = r.Alarm.Action == pb.AlarmRequest_ACTIVATE
+		}
+	case r.AuthEnable != nil, r.AuthDisable != nil:
+		t.auth = r.AuthEnable != nil
+	case r.Compaction != nil:
+		return lacksUnless(r.Compaction.Revision <= max(m.Compact, 0) || r.Compaction.Revision > m.Revision)
+	case r.LeaseRevoke != nil, r.DeleteRange != nil, r.Txn != nil:
+		return t.addForKeys(&r)
+	case r.Range != nil, r.LeaseCheckpoint != nil, r.ClusterVersionSet != nil, r.ClusterMemberAttrSet != nil:
+	case r.Authenticate != nil, r.AuthStatus != nil, r.AuthUserGet != nil, r.AuthUserList != nil, r.AuthRoleGet != nil, r.AuthRoleList != nil:
+	default:
+		return errLacks
+	}
+	return nil
+}
+
+// addForKeys is add for a request that may or may not change keys.
+func (t *tail) addForKeys(r *pb.InternalRaftRequest) (err error) {
+	if t.keys.leased == nil {
+		if t.keys, err = t.file.liveKeys(); err != nil {
+			return err
+		}
+	}
+	switch {
+	case r.LeaseRevoke != nil:
+		t.leases[r.LeaseRevoke.ID] = false
+		return lacksUnless(!t.keys.leased[r.LeaseRevoke.ID])
+	case r.DeleteRange != nil:
+		return lacksUnless(len(t.keys.between(r.DeleteRange.Key, r.DeleteRange.RangeEnd)) == 0)
+	}
+	return lacksUnless(!t.keys.changedBy(r.Txn))
+}
+
+func lacksUnless(harmless bool) error {
+	if harmless {
+		return nil
+	}
+	return errLacks
+}
+
+// hasMemberChange reports whether the file has the change in a raftpb.ConfChange. Its field numbers are 2 (type) and 3 (member).
+func (t *tail) hasMemberChange(e entry) bool {
+	const removeNode = 1
+	change, _ := wireFields(e.data)
+	m, id := &t.file.meta, change[3]
+	listed := slices.ContainsFunc(m.Members, func(member Member) bool { return member.ID == id })
+	return e.kind == confChangeEntry && (slices.Contains(m.Removed, id) || listed && change[2] != removeNode)
+}
+
+// agrees reports whether the file has the leases, the alarms and the state of authentication that the tail leaves.
+func (t *tail) agrees() bool {
+	leases, alarms := map[int64]bool{}, map[alarm]bool{}
+	for _, l := range t.file.meta.Leases {
+		leases[l.ID] = true
+	}
+	for _, a := range t.file.meta.Alarms {
+		alarms[alarm{a.MemberID, a.Alarm}] = true
+	}
+	return within(t.leases, leases) && within(t.alarms, alarms) && t.auth == t.file.meta.Auth.Enabled
+}
+
+func within[K comparable](part, whole map[K]bool) bool {
+	for key, exists := range part {
+		if whole[key] != exists {
+			return false
+		}
+	}
+	return true
+}
+
+// liveKeys holds a file's current keys. It tells whether a request would change them.
+type liveKeys struct {
+	sorted []liveKey
+	leased map[int64]bool // the leases that have keys
+}
+
+type liveKey struct {
+	name                        string
+	create, mod, version, lease int64
+	value                       [sha256.Size]byte
+}
+
+func (f *File) liveKeys() (liveKeys, error) {
+	keys := map[string]liveKey{}
+	for row, err := range f.Rows() {
+		var kv mvccpb.KeyValue
+		if err == nil {
+			err = proto.Unmarshal(row.KeyValue, &kv)
+		}
+		switch name := string(kv.Key); {
+		case err != nil:
+			return liveKeys{}, err
+		case row.Tombstone || row.Marker():
+			delete(keys, name)
+		default:
+			keys[name] = liveKey{name, kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease, sha256.Sum256(kv.Value)}
+		}
+	}
+	l := liveKeys{leased: map[int64]bool{}}
+	l.sorted = slices.SortedFunc(maps.Values(keys), func(a, b liveKey) int { return cmp.Compare(a.name, b.name) })
+	for _, k := range l.sorted {
+		if k.lease != 0 {
+			l.leased[k.lease] = true
+		}
+	}
+	return l, nil
+}
+
+// between returns the keys in a range of etcd's API.
+func (l liveKeys) between(key, end []byte) []liveKey {
+	find := func(name string) int {
+		at, _ := slices.BinarySearchFunc(l.sorted, name, func(k liveKey, name string) int { return cmp.Compare(k.name, name) })
+		return at
+	}
+	from := find(string(key))
+	switch {
+	case len(end) == 0:
+		return l.sorted[from:find(string(key)+"\x00")]
+	case bytes.Equal(end, []byte{0}):
+		return l.sorted[from:]
+	}
+	return l.sorted[from:max(from, find(string(end)))]
+}
+
+// changedBy reports whether a transaction may change a key.
+func (l liveKeys) changedBy(txn *pb.TxnRequest) bool {
+	ops := txn.Success
+	for _, c := range txn.Compare {
+		if c.Target == pb.Compare_VALUE && c.Result != pb.Compare_EQUAL && c.Result != pb.Compare_NOT_EQUAL {
+			ops = slices.Concat(txn.Success, txn.Failure) // hashes do not show the order of values
+		} else if !l.holds(c) {
+			ops = txn.Failure
+			break
+		}
+	}
+	return slices.ContainsFunc(ops, func(op *pb.RequestOp) bool {
+		if del := op.GetRequestDeleteRange(); del != nil {
+			return len(l.between(del.Key, del.RangeEnd)) > 0
+		}
+		if nested := op.GetRequestTxn(); nested != nil {
+			return l.changedBy(nested)
+		}
+		return op.GetRequestPut() != nil
+	})
+}
+
+// holds evaluates a comparison as etcd does.
+func (l liveKeys) holds(c *pb.Compare) bool {
+	keys := l.between(c.Key, c.RangeEnd)
+	if len(keys) == 0 {
+		return c.Target != pb.Compare_VALUE && liveKey{}.satisfies(c)
+	}
+	return !slices.ContainsFunc(keys, func(k liveKey) bool { return !k.satisfies(c) })
+}
+
+func (k liveKey) satisfies(c *pb.Compare) bool {
+	var order int
+	switch c.Target {
+	case pb.Compare_VALUE:
+		sum := sha256.Sum256(c.GetValue())
+		order = bytes.Compare(k.value[:], sum[:])
+	case pb.Compare_CREATE:
+		order = cmp.Compare(k.create, c.GetCreateRevision())
+	case pb.Compare_MOD:
+		order = cmp.Compare(k.mod, c.GetModRevision())
+	case pb.Compare_VERSION:
+		order = cmp.Compare(k.version, c.GetVersion())
+	case pb.Compare_LEASE:
+		order = cmp.Compare(k.lease, c.GetLease())
+	}
+	switch c.Result {
+	case pb.Compare_EQUAL:
+		return order == 0
+	case pb.Compare_NOT_EQUAL:
+		return order != 0
+	case pb.Compare_GREATER:
+		return order > 0
+	case pb.Compare_LESS:
+		return order < 0
+	}
+	return true
 }

@@ -3,23 +3,30 @@ package migrate
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
+	"net"
+	"net/http"
+	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"filippo.io/age"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-
-	"io/fs"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable/kineconv"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/snapshot"
@@ -263,4 +270,207 @@ func (m *migration) refuseStale(p Place, several bool, log datastore.Log) error 
 		return fmt.Errorf("%w: %s belongs to a member of a cluster, and the other members may have newer data. Give the endpoint of a running member, or accept what the database has with --ignore-wal", ErrBehind, p.Where)
 	}
 	return nil
+}
+
+// fromKine converts kine's table into an etcd database file at path. It then reads the table in another way, and returns the audit
+// that the file must match.
+func (m *migration) fromKine(ctx context.Context, p Place, path string) (audit *kineconv.Audit, err error) {
+	db, err := p.openKine(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, db.Close()) }()
+	if err := m.checkTakeover(ctx, p); err != nil {
+		return nil, err
+	}
+	err = db.View(ctx, func(v *kinetable.View) error {
+		if err := m.checkKine(ctx, v); err != nil {
+			return err
+		}
+		if left, err := v.Shorten(ctx, m.roomForRows()); err != nil {
+			return err
+		} else if left != "" {
+			m.notes = append(m.notes, left)
+		}
+		k, meta, err := m.copyKine(ctx, v, path)
+		if err != nil {
+			return err
+		}
+		m.lost = append(m.lost, k.Lost()...)
+		if compact := k.Whole(); compact > 0 {
+			m.lost = append(m.lost, kineconv.Shortened(compact))
+			v.CompactTo(compact)
+			if err := os.Remove(path); err != nil {
+				return err
+			}
+			if k, meta, err = m.copyKine(ctx, v, path); err != nil {
+				return err
+			}
+		}
+		m.notes = append(m.notes, k.Notes(meta)...)
+		audit, err = kineconv.AuditTable(ctx, v, m.countRows("reading it the other way", v))
+		return err
+	})
+	return audit, err
+}
+
+// roomForRows returns how many bytes of kine's rows a target takes, with room to grow. Members must get the same log, whatever their disks have.
+func (m *migration) roomForRows() int64 {
+	room := m.quota() / 2
+	if m.To.Kind == KeelsonDir && !m.toSeveralMembers() && !m.Written {
+		const copies = 6 // the source's and the target's temporary files, and the store, each with pages that may be half empty
+		room = min(room, mounts.SpaceOf(m.dir).Free/copies, mounts.SpaceOf(filepath.Dir(m.To.Where)).Free/copies)
+	}
+	return room
+}
+
+// checkTakeover refuses a table whose rows "keelson kine drop" has removed. It records a loss if the table is only out of date.
+func (m *migration) checkTakeover(ctx context.Context, p Place) error {
+	if p.Dialect == kinetable.MySQL {
+		return nil
+	}
+	db, err := p.openKine(ctx)
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	// Ignore an error: the reading of the table reports damage with better advice, or is allowed to go on.
+	var marks kinetable.Marks
+	if p.Dialect == kinetable.SQLite {
+		marks, _ = db.Marks(ctx)
+	}
+	switch status, _ := db.Status(ctx); {
+	case status.Sealed && status.Phase == kinetable.Free && marks.ID != 0:
+		return errors.New("it is sealed, because Keelson runs on it or has not stopped cleanly. Give Keelson's store instead, or run keelson kine release on a copy of the file")
+	case status.Dropped:
+		return errors.New("its rows were removed by keelson kine drop. Give Keelson's store instead: see docs/advanced/kine.md")
+	case status.Phase == kinetable.Owned:
+		m.lost = append(m.lost, "Keelson has taken over this table, so it lacks all later writes. To copy them too, give Keelson's store: see docs/advanced/kine.md")
+	}
+	return nil
+}
+
+// checkKine surveys the table, and returns an error for damage. If m.allowDamage is set, the damage is recorded in m.damage and m.hidden instead.
+func (m *migration) checkKine(ctx context.Context, v *kinetable.View) error {
+	m.Progress("looking for damage", 0, 0)
+	err := v.Check(ctx)
+	if err == nil || m.allowDamage {
+		current := v.State().Current
+		if err := v.Survey(ctx, func(id int64) {
+			if id%1024 == 0 {
+				m.Progress("choosing the rows", id, current)
+			}
+		}); err != nil {
+			return err
+		}
+	}
+	if !m.allowDamage || !errors.Is(err, kinetable.ErrDamaged) {
+		return err
+	}
+	m.damage = append(m.damage, err.Error())
+	m.hidden, err = v.Hidden(ctx)
+	return err
+}
+
+// copyKine converts the table's rows and writes them to a new file.
+func (m *migration) copyKine(ctx context.Context, v *kinetable.View, path string) (k *kineconv.Converter, meta *etcdfile.Meta, err error) {
+	err = etcdfile.WriteFile(path, func(w *etcdfile.Writer) (_ *etcdfile.Meta, err error) {
+		if k, meta, err = kineconv.Convert(ctx, v, w.Add, m.countRows("reading", v)); err != nil {
+			return nil, err
+		}
+		return meta.Complete(), nil
+	})
+	return k, meta, err
+}
+
+// countRows returns a function that reports the progress of a pass over the table.
+func (m *migration) countRows(step string, v *kinetable.View) func(*kinetable.Change) {
+	var done int64
+	return func(*kinetable.Change) {
+		if done++; done%progressRows == 0 {
+			m.Progress(step, done, v.State().Rows)
+		}
+	}
+}
+
+// v2Timeout limits the request for a running server's version 2 keys.
+const v2Timeout = time.Minute
+
+// findV2Keys records the source's keys of etcd's version 2 API as lost. They are not in the database, so no migration copies them.
+func (m *migration) findV2Keys(ctx context.Context, meta *etcdfile.Meta) {
+	if meta.Version != "" {
+		return // etcd 3.6 and Keelson have no such keys
+	}
+	var keys []string
+	var err error
+	const unseen = "keys of etcd's version 2 API are not copied, and only the etcd's data directory shows all of them"
+	switch p := m.From; {
+	case p.Kind == Endpoint:
+		if keys, err = m.Client.v2Keys(ctx, m.reached); err != nil {
+			m.notes, err = append(m.notes, fmt.Sprintf("%s (%v)", unseen, err)), nil
+		}
+	case p.Kind == EtcdDir:
+		keys, err = etcdfile.V2Keys(filepath.Join(p.Where, filepath.Dir(etcdDatabase)), cmp.Or(m.WALDir, filepath.Join(p.Where, etcdWAL)), time.Now())
+	case strings.HasSuffix("/"+p.Where, "/"+etcdDatabase):
+		keys, err = etcdfile.V2Keys(filepath.Dir(p.Where), filepath.Join(strings.TrimSuffix(p.Where, etcdDatabase), etcdWAL), time.Now())
+	default:
+		m.notes = append(m.notes, unseen)
+	}
+	if err != nil { // the log is damaged; Options.IgnoreWAL or a bare database has let the migration get this far
+		m.notes = append(m.notes, fmt.Sprintf("keys of etcd's version 2 API are not copied, and it is unknown whether the source has any (%v)", err))
+	}
+	if len(keys) > 0 {
+		m.lost = append(m.lost, etcdfile.DescribeV2Keys(keys))
+	}
+}
+
+// v2Keys asks a running etcd for its version 2 keys. etcd does not list the names that begin with an underscore.
+func (c Client) v2Keys(ctx context.Context, endpoint string) (keys []string, err error) {
+	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true}
+	if scheme, socket, _ := strings.Cut(endpoint, "://"); scheme == "unix" || scheme == "unixs" {
+		transport.Proxy = nil
+		transport.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", strings.TrimRight(socket, "/"))
+		}
+		endpoint = strings.Replace(scheme, "unix", "http", 1) + "://localhost"
+	}
+	if strings.HasPrefix(endpoint, "https:") {
+		o := c.Options()
+		if transport.TLSClientConfig, err = o.TLS(); err != nil {
+			return nil, err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, v2Timeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, strings.TrimSuffix(endpoint, "/")+"/v2/keys/?recursive=true", nil)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	var answer struct{ Node v2Node }
+	if err := json.NewDecoder(resp.Body).Decode(&answer); err != nil || resp.StatusCode != http.StatusOK || !answer.Node.Dir {
+		return nil, fmt.Errorf("the server does not list them: HTTP status %d", resp.StatusCode)
+	}
+	return slices.Sorted(slices.Values(answer.Node.keys(nil))), nil
+}
+
+// v2Node is a key or a directory in an answer of the version 2 API.
+type v2Node struct {
+	Key   string
+	Dir   bool
+	Nodes []v2Node
+}
+
+func (n v2Node) keys(all []string) []string {
+	if !n.Dir {
+		return append(all, n.Key)
+	}
+	for _, child := range n.Nodes {
+		all = child.keys(all)
+	}
+	return all
 }

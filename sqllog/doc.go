@@ -11,7 +11,7 @@
 //	I10 An acknowledged write is durable. Each result was true at some moment while its request was in progress. The store responds
 //	    after it has appended the batch. If there is nothing to append, the store first checks with ReadIndex that the index is current.
 //	I13 The published index changes only in the commit loop, and only as a result of entries in the log.
-//	I14 A scrub is invisible to clients. holds.go and survey.go say what may be scrubbed, and when.
+//	I14 A scrub is invisible to clients. holds.go and scrubber.go say what may be scrubbed, and when.
 //	I15 Each commit is published once, whole, and in order.
 //
 // The index advances only after an append is durable, and the revision in response headers advances after the index. So

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -365,4 +366,146 @@ func (s *Store) markDiverged(err error) error {
 		s.notify(Update{Kind: Diverged, Err: err})
 	}
 	return *s.diverged.Load()
+}
+
+// arrivals holds the callers of Await that still wait for their log position.
+type arrivals struct {
+	mu      sync.Mutex
+	waiters []arrival
+}
+
+type arrival struct {
+	position int64
+	reached  chan struct{}
+}
+
+// arrived is called by the commit loop when the index reaches a position. It wakes the callers that wait for that
+// position or an earlier one.
+func (a *arrivals) arrived(position int64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.waiters = slices.DeleteFunc(a.waiters, func(w arrival) bool {
+		if w.position <= position {
+			close(w.reached)
+		}
+		return w.position <= position
+	})
+}
+
+// Await waits until the index reaches a log position. It asks no other server. It returns ErrStalled if this server is stalled, for
+// example by a hanging disk (drivers.Replica.Halted).
+func (s *Store) Await(ctx context.Context, position int64) error {
+	a := &s.arrivals
+	a.mu.Lock()
+	if s.index.Load().End.Position >= position {
+		a.mu.Unlock()
+		return nil
+	}
+	reached := make(chan struct{})
+	a.waiters = append(a.waiters, arrival{position, reached})
+	a.mu.Unlock()
+	var err error
+	select {
+	case <-reached:
+		return nil
+	case <-s.stopped:
+		return ErrStopped
+	case <-s.stalled():
+		err = ErrStalled
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.waiters = slices.DeleteFunc(a.waiters, func(w arrival) bool { return w.reached == reached })
+	return err
+}
+
+// Turns on a shared log
+//
+// An append takes one round trip, a turn two, and a conflict with its turn three or four. So turns pay while about half of the batches
+// would meet a conflict. Store.contended estimates that: a turn that finds entries of others raises it, and any other turn lowers it.
+
+// maxContended is the most turns that a server takes after the others have stopped writing.
+const maxContended = 16
+
+// noteConflict makes the next attempt lock a shared log.
+func (s *Store) noteConflict() {
+	if s.shared != nil {
+		s.contended = max(s.contended, 1)
+	}
+}
+
+// takeTurn locks a shared log after a recent append conflict, so that only this server can append. It then brings the index to the end
+// of the log. If no lock is needed, takeTurn does nothing and returns nil.
+func (s *Store) takeTurn(ctx context.Context) (drivers.Turn, error) {
+	if s.shared == nil || s.contended == 0 {
+		return nil, nil
+	}
+	s.awaitsTurn.Store(true)
+	defer s.awaitsTurn.Store(false)
+	end := s.index.Load().End
+	t, err := s.hold(ctx)
+	if errors.Is(err, drivers.ErrUnresolved) {
+		if err = s.catchUp(ctx); err == nil {
+			t, err = s.hold(ctx)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	if now := s.index.Load().End; now != end && behind(t.Bounds().End, now) {
+		// The turn may have expired, and the bounds be older than what a reader has seen since. Only new bounds can prove a loss.
+		t.Release()
+		return s.takeTurn(ctx)
+	}
+	if err := s.applyToEnd(ctx, t.Bounds().End); err != nil {
+		t.Release()
+		return nil, err
+	}
+	if s.index.Load().End == end {
+		s.contended--
+	} else {
+		s.contended = min(s.contended+1, maxContended)
+	}
+	return t, nil
+}
+
+// hold waits for the lock. Meanwhile it applies the entries that readers and watchers ask for, because the turns of the other servers
+// take a round trip each.
+func (s *Store) hold(ctx context.Context) (drivers.Turn, error) {
+	var turn drivers.Turn
+	held := make(chan error, 1)
+	go func() {
+		held <- contain.Call(ctx, func() (err error) {
+			turn, err = s.shared.Hold(ctx)
+			return err
+		})
+	}()
+	for {
+		select {
+		case err := <-held:
+			return turn, err
+		case e := <-s.edits:
+			if e.fn == nil {
+				e.done <- s.runEdit(ctx, e)
+			} else {
+				s.park(e)
+			}
+		}
+	}
+}
+
+// turnPatience is how long Store.Follow leaves new entries to a turn.
+const turnPatience = 50 * time.Millisecond
+
+// movesAnyway reports whether the index leaves an end without the help of Store.Follow. A turn reads all new entries, and a second
+// query for them would only slow it down.
+func (s *Store) movesAnyway(ctx context.Context, end drivers.End) bool {
+	if s.awaitsTurn.Load() {
+		ctx, cancel := context.WithTimeout(ctx, turnPatience)
+		defer cancel()
+		_ = s.Await(ctx, end.Position+1)
+	}
+	return s.index.Load().End != end
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
@@ -267,4 +268,167 @@ func (s *Store) Values(ctx context.Context, positions []int64) ([][]byte, error)
 		}
 	}
 	return got, err
+}
+
+// RangeInto selects the keys of r, and copies their values into memory of the caller, such as an encoded answer. The read is linearizable
+// unless r.Serializable is set.
+//
+// layOut returns a slot for each selected key, as long as its value (see Selection.LayOut). If the read is repeated, so is layOut. Unless
+// RangeInto fails, it fills the slots of the last call completely.
+func (s *Store) RangeInto(ctx context.Context, r *pb.RangeRequest, layOut func(*mvcc.Selection) [][]byte) error {
+	return s.read(ctx, r.Serializable, func(ix *mvcc.Index, values mvcc.Values) error {
+		if err := mayRead(ctx, ix, r.Key, r.RangeEnd); err != nil {
+			return err
+		}
+		sel, err := ix.Select(r, values)
+		if err != nil {
+			return err
+		}
+		return sel.FetchInto(layOut, func(positions []int64, slots [][]byte) bool { return s.fillDirectly(ctx, positions, slots) }, values)
+	})
+}
+
+// fillDirectly fills the slots from the cache and the log, without a copy in between, and so without adding to the cache. It does that
+// only for reads that the cache would hardly help, or does not admit. If it returns false, the caller must fetch the values.
+func (s *Store) fillDirectly(ctx context.Context, positions []int64, slots [][]byte) bool {
+	log, ok := s.log.(drivers.Filler)
+	if !ok || s.cache.suits(slots) && s.cache.admits(positions[0]) {
+		return false
+	}
+	var missing []int64
+	var empty [][]byte
+	for i, p := range positions {
+		switch value, ok := s.cache.get(p); {
+		case len(slots[i]) == 0:
+		case ok && len(value) == len(slots[i]):
+			copy(slots[i], value)
+		default:
+			missing, empty = append(missing, p), append(empty, slots[i])
+		}
+	}
+	if len(missing) == 0 {
+		return true
+	}
+	defer spans.Start(ctx).End(spans.ReadValues)
+	filled := log.Fill(ctx, missing, empty)
+	if filled && s.unreadable.Load() != nil {
+		s.unreadable.Store(nil)
+	}
+	return filled
+}
+
+// PastValues is like Values, for a caller that finds past events in the index instead of calling History. Like History, it adds nothing
+// to the cache, and updates s.Index() after the read, even if there are no positions. So the caller sees the compactions of other
+// servers, and gets no values from a log that has lost entries.
+//
+// If the error is a *drivers.DamagedValues, PastValues returns the other values too.
+func (s *Store) PastValues(ctx context.Context, positions []int64) ([][]byte, error) {
+	values := make([][]byte, len(positions))
+	var err error
+	if len(positions) > 0 {
+		err = s.healedValues(ctx, positions, values, nil)
+	}
+	_, damaged := errors.AsType[*drivers.DamagedValues](err)
+	if err != nil && !damaged && !errors.Is(err, drivers.ErrScrubbed) {
+		return nil, s.scanFailed(err)
+	}
+	if err := s.refresh(ctx); err != nil {
+		return nil, err
+	}
+	if damaged {
+		return values, s.readDamaged(err, nil)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return values, nil
+}
+
+const (
+	// postponeCheck is how often a postponed read moves on to the current index. Prune waits for the read until then.
+	postponeCheck = time.Second
+	// postponeGrace is how many checks a read stays postponed after it could not move on. It must stay far below maxHoldWait.
+	postponeGrace = 5
+)
+
+// Postponement describes a read that waits for something outside the store, such as memory for its answer.
+type Postponement struct {
+	// Serializable is the mode of the read.
+	Serializable bool
+	// Revision is the oldest revision that the read names, or 0 if it reads only the current one.
+	Revision int64
+	// Ready is closed when the wait is over.
+	Ready <-chan struct{}
+}
+
+// postponed is the context value of a read that has waited, and so has already had its ReadIndex.
+type postponed struct {
+	// outdated is the index for the read, if the current one would refuse it.
+	outdated *mvcc.Index
+}
+
+type postponedKey struct{}
+
+// Postpone waits for p.Ready, and then calls read. With the context that it gets, read may call Range, RangeStream or ReadTxn. The
+// read survives a compaction, the end of its login, and the loss of the leader during the wait.
+//
+// In the first two cases the read needs an old index, and holds back Prune. So Postpone then waits only for a few more seconds, and
+// calls read even if p.Ready is still open.
+func (s *Store) Postpone(ctx context.Context, p Postponement, read func(context.Context) error) error {
+	readers := &s.scrubber.readers
+	t := readers.enter()
+	defer func() { readers.leave(t) }()
+	ix, err := s.snapshot(ctx, p.Serializable)
+	if err != nil {
+		return err
+	}
+	caller := CallerOf(ctx)
+	// moveOn replaces ix with the current index, and reports whether it could.
+	moveOn := func() bool {
+		next := readers.enter()
+		now := s.index.Load()
+		compacted := p.Revision > 0 && p.Revision >= ix.Compact && p.Revision < now.Compact
+		if compacted || validLogin(ix, caller) && !validLogin(now, caller) {
+			readers.leave(next)
+			return false
+		}
+		readers.leave(t)
+		t, ix = next, now
+		return true
+	}
+	waiting := spans.Start(ctx)
+	tick := time.NewTicker(postponeCheck)
+	defer tick.Stop()
+	for late := 0; late < postponeGrace; {
+		select {
+		case <-ctx.Done():
+			waiting.End(spans.Wait)
+			return ctx.Err()
+		case <-p.Ready:
+			late = postponeGrace
+		case <-tick.C:
+			if !moveOn() {
+				late++
+			}
+		}
+	}
+	waiting.End(spans.Wait)
+	if !moveOn() {
+		return read(context.WithValue(ctx, postponedKey{}, &postponed{outdated: ix}))
+	}
+	readers.leave(t)
+	t = 0
+	return read(context.WithValue(ctx, postponedKey{}, &postponed{}))
+}
+
+// validLogin reports whether ix accepts the caller's login, whatever the caller may read.
+func validLogin(ix *mvcc.Index, caller *mvcc.Caller) bool {
+	err := ix.CheckRead(caller, mvcc.Everything)
+	return err == nil || errors.Is(err, mvcc.ErrPermissionDenied)
+}
+
+// postponedOf returns the state of a postponed read, and nil for any other read.
+func postponedOf(ctx context.Context) *postponed {
+	p, _ := ctx.Value(postponedKey{}).(*postponed)
+	return p
 }

@@ -17,7 +17,7 @@
 //   - A synced watcher has all events up to Hub.rev: each event is pending (queued on the watcher's stream) or was returned by
 //     Stream.Next.
 //
-// A watcher is cancelled if it needs a damaged value (damage.go), or a revision from before a raise (Hub.Publish). eager.go says when a
+// A watcher is cancelled if it needs a damaged value (cancel.go), or a revision from before a raise (Hub.Publish). progress.go says when a
 // watcher gets progress without asking.
 //
 // # Concurrency

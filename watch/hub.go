@@ -44,7 +44,7 @@ import (
 //     Hub.mu is held for both actions, so the watcher cannot miss a commit.
 //
 // A progress response promises that all events up to its revision were sent. So Stream.Next builds the response after draining
-// the stream, under Hub.mu, and only for synced watchers. eager.go sends progress before it is asked for.
+// the stream, under Hub.mu, and only for synced watchers. progress.go sends progress before it is asked for.
 
 // Source is where the hub reads past events and values: the part of sqllog.Store that it uses.
 type Source interface {

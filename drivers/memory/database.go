@@ -1,7 +1,17 @@
+// Package memory is a log in memory. It keeps the contract of package drivers, except for durability.
+//
+// A server uses a [Datastore]. The other types are for tests, which can inject faults with [Log.Inject], and damage entries
+// with [Database.Damage].
+//
+// A [Database] acts as a database server, and each [Log] as one server's connection to it. Two logs on one database compete like two
+// servers on one Postgres. To simulate a restart, close a log and open another one.
+//
+// Every read returns copies.
 package memory
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"slices"
 	"sort"
@@ -294,3 +304,86 @@ func (r *record) entry(withValue bool) drivers.Entry {
 func clone(b []byte) []byte {
 	return append(make([]byte, 0, len(b)), b...)
 }
+
+// Damage says which part of an entry is damaged.
+type Damage uint8
+
+// The states of an entry. Reads treat a damaged entry as rule DR7 demands.
+const (
+	Sound Damage = iota
+	BadValue
+	BadMeta
+)
+
+// advice stands for the text with which a real driver names its file and the remedy.
+const advice = "The log is in memory, and a test has damaged it"
+
+// Damage sets the state of the entry at a position. It panics if there is no such entry.
+func (s *Database) Damage(position int64, d Damage) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.at(position).damage = d
+}
+
+// read returns the record as a scan with these options does.
+func (r *record) read(opts drivers.ScanOptions) (drivers.Entry, error) {
+	switch {
+	case r.damage == BadMeta:
+		return drivers.Entry{}, r.corrupt()
+	case r.damage == Sound || !opts.Values:
+		return r.entry(opts.Values), nil
+	case !opts.Damaged:
+		return drivers.Entry{}, &drivers.DamagedValues{Positions: []int64{r.position}, Advice: advice}
+	}
+	e := r.entry(false)
+	e.Damaged = true
+	return e, nil
+}
+
+func (r *record) corrupt() error {
+	return fmt.Errorf("%w: the entry at position %d is not what was written. %s", drivers.ErrCorrupt, r.position, advice)
+}
+
+// LoadDamaged implements drivers.DamageLoader.
+func (l *Log) LoadDamaged(ctx context.Context, fn func([]drivers.Entry) error) (drivers.Bounds, error) {
+	return l.load(ctx, drivers.ScanOptions{Values: true, Damaged: true}, fn)
+}
+
+// Datastore is an in-memory log for a single server. It frees the memory of scrubbed entries at once.
+type Datastore struct {
+	drivers.Log // embedded as an interface, to hide the methods of drivers.Shared
+	log         *Log
+}
+
+// NewDatastore returns an empty log.
+func NewDatastore() *Datastore {
+	s := NewDatabase()
+	s.undoable = false
+	log := s.Open()
+	return &Datastore{log, log}
+}
+
+// Size implements drivers.Sizer. It estimates how much memory the entries use.
+func (d *Datastore) Size(ctx context.Context) (total, inUse int64, err error) {
+	s := d.log.db
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.bytes, s.bytes, d.log.usable(ctx)
+}
+
+// Defragment implements drivers.Defragmenter. It has no work to do, because Scrub frees memory at once.
+func (d *Datastore) Defragment(ctx context.Context) error { return d.log.usable(ctx) }
+
+// Announce works like drivers.Shared.Announce.
+func (d *Datastore) Announce(ctx context.Context, self drivers.Server) ([]drivers.Server, error) {
+	return d.log.Announce(ctx, self)
+}
+
+// Run waits until ctx ends. There is no background work.
+func (d *Datastore) Run(ctx context.Context) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// Close makes all further calls fail.
+func (d *Datastore) Close() error { return d.log.Close() }

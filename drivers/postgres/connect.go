@@ -2,20 +2,27 @@ package postgres
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"math/bits"
 	"math/rand/v2"
 	"net"
+	"net/url"
+	"os"
+	"regexp"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
@@ -410,4 +417,163 @@ func (l *Log) usable(ctx context.Context) error {
 		return drivers.ErrClosed
 	}
 	return ctx.Err()
+}
+
+// newPool returns an empty pool. It calls config for each new connection. The map holds the URL's parameters, such as
+// pool_max_conn_lifetime.
+//
+// The pool pings a connection that was idle for more than a second. It drops one that is released while busy or in a transaction.
+// The driver sends its statements through pgconn, so pgx neither prepares nor repeats any of them.
+func newPool(o Options, params map[string]string, config func() *pgconn.Config) (*pgxpool.Pool, error) {
+	c, err := pgclient.PoolConfig(o.URL, config())
+	if err != nil {
+		return nil, err
+	}
+	c.MaxConns = int32(o.Connections - 1) // the listening connection is outside the pool
+	c.MaxConnLifetime, c.MaxConnLifetimeJitter = o.Lifetime, 0
+	c.MaxConnIdleTime, c.HealthCheckPeriod = o.IdleTime, min(time.Minute, o.IdleTime)
+	c.MinConns, c.MinIdleConns, c.PingTimeout = 0, 0, o.Answer
+	for name, d := range map[string]*time.Duration{
+		"pool_max_conn_lifetime": &c.MaxConnLifetime, "pool_max_conn_lifetime_jitter": &c.MaxConnLifetimeJitter,
+		"pool_health_check_period": &c.HealthCheckPeriod,
+	} {
+		if text, ok := params[name]; ok {
+			if *d, err = units.ParseDuration(text); err != nil {
+				return nil, fmt.Errorf("%s in the database's URL must be a duration, such as 30m", name)
+			}
+		}
+	}
+	if c.MaxConnLifetime > 0 {
+		c.MaxConnLifetime = max(c.MaxConnLifetime, time.Second) // Acquire fails if new connections expire before their first use
+	}
+	c.MaxConnLifetimeJitter = max(c.MaxConnLifetimeJitter, 0)
+	c.HealthCheckPeriod = max(c.HealthCheckPeriod, time.Second)
+	c.BeforeConnect = func(_ context.Context, cc *pgx.ConnConfig) error {
+		cc.Config = *config()
+		// Behind a pooler, any connection may get notifications. Without a handler, pgx would keep them all.
+		cc.OnNotification = func(*pgconn.PgConn, *pgconn.Notification) {}
+		return nil
+	}
+	c.BeforeClose = func(conn *pgx.Conn) { closeWithin(conn.PgConn(), o.Answer) }
+	return pgxpool.NewWithConfig(context.Background(), c)
+}
+
+// closeWithin closes a connection, and waits at most d for a silent database. pgxpool alone would keep the connection's place for 15 s.
+func closeWithin(c *pgconn.PgConn, d time.Duration) {
+	ctx, cancel := context.WithTimeout(context.Background(), d)
+	defer cancel()
+	_ = c.Close(ctx)
+	select {
+	case <-c.CleanupDone():
+	case <-ctx.Done():
+		_ = c.Conn().Close()
+	}
+}
+
+// trimUntilClosed applies Options.IdleConnections, for which pgxpool has no setting. It returns when the log is closed.
+func (l *Log) trimUntilClosed() {
+	for tick := time.Tick(l.pool.Config().HealthCheckPeriod); ; {
+		select {
+		case <-l.closed:
+			return
+		case <-tick:
+			trim(l.pool, l.opts)
+		}
+	}
+}
+
+// trim closes the idle connections that exceed Options.IdleConnections. It does not touch the others: a release would restart their
+// idle time, and so postpone their ping.
+func trim(p *pgxpool.Pool, o Options) {
+	ctx, cancel := context.WithTimeout(context.Background(), o.Answer)
+	defer cancel()
+	for int(p.Stat().IdleConns()) > max(o.IdleConnections, 0) {
+		c, err := p.Acquire(ctx)
+		if err != nil {
+			return
+		}
+		_ = c.Conn().Close(ctx)
+		c.Release()
+	}
+}
+
+// credentials holds the last usable connection settings. Each new connection parses the URL again, and rereads the
+// certificate, password and service files. So these files may be rotated at any time. If a file is unusable, for example half
+// written, its previous content stays in use.
+type credentials struct {
+	mu          sync.Mutex
+	last        *pgconn.Config    // the last usable configuration
+	certificate []tls.Certificate // the last readable certificate
+	reminder    reminder.Reminder
+}
+
+// connConfig returns the configuration for one connection.
+func (l *Log) connConfig() *pgconn.Config {
+	c := &l.credentials
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fresh, _, err := l.opts.parse()
+	if err == nil {
+		l.configure(fresh)
+		err = l.keepPassword(fresh)
+		c.last = fresh
+	}
+	switch {
+	case err == nil:
+		c.reminder.Over()
+	case c.reminder.Due(err.Error()):
+		l.logger.Warn("the TLS or password files for the database cannot be used; their earlier content stays in use", "error", err)
+	}
+	return c.last.Copy()
+}
+
+// errNoPassword means that the password has disappeared from its file.
+var errNoPassword = errors.New("the password is gone")
+
+// keepPassword reads Options.PasswordFile, if set. If the password is now missing, the previous password stays in use.
+func (l *Log) keepPassword(fresh *pgconn.Config) (err error) {
+	if l.opts.PasswordFile != "" {
+		fresh.Password, err = l.opts.password()
+	}
+	if last := l.credentials.last; fresh.Password == "" && last != nil && last.Password != "" {
+		fresh.Password = last.Password
+		if err == nil {
+			err = errNoPassword
+		}
+	}
+	return err
+}
+
+// keepCertificate caches the client certificate and puts it into cc.
+// Without the cache, pgx would read the certificate's files at each handshake, and fail if they are unusable.
+// The cache does not cover encrypted keys, or files that pgx finds through a service file or the home directory.
+func (l *Log) keepCertificate(cc *pgconn.Config) {
+	// The files may have become unusable since the URL was parsed. In that case, keep the cached certificate.
+	if pair, err := tls.LoadX509KeyPair(l.opts.parameter("sslcert"), l.opts.parameter("sslkey")); err == nil {
+		l.credentials.certificate = []tls.Certificate{pair}
+	}
+	if l.credentials.certificate == nil {
+		return
+	}
+	configs := []*tls.Config{cc.TLSConfig}
+	for _, f := range cc.Fallbacks {
+		configs = append(configs, f.TLSConfig)
+	}
+	for _, c := range configs {
+		if c != nil {
+			c.Certificates = l.credentials.certificate
+		}
+	}
+}
+
+// parameter returns a libpq parameter from the URL, or else from the environment.
+func (o Options) parameter(name string) string {
+	if u, err := url.Parse(o.URL); err == nil && strings.HasPrefix(u.Scheme, "postgres") {
+		if q := u.Query(); q.Has(name) {
+			return q.Get(name)
+		}
+	} else if m := regexp.MustCompile(`(?:^|\s)` + name + `\s*=\s*(?:'((?:[^'\\]|\\.)*)'|(\S*))`).FindStringSubmatch(o.URL); m != nil {
+		return regexp.MustCompile(`\\(.)`).ReplaceAllString(m[1]+m[2], "$1")
+	}
+	return os.Getenv("PG" + strings.ToUpper(name))
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -158,3 +159,110 @@ func whyReadOnly(ctx context.Context, c *pgconn.PgConn) pgclient.Fault {
 }
 
 const codeTooManyConnections = "53300"
+
+// UnsafeSettings returns the parameters of the database that are off, and so let a power failure take acknowledged writes.
+// synchronous_commit is never among them, because each write sets it.
+func (l *Log) UnsafeSettings(ctx context.Context) (off []string, _ error) {
+	err := l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
+		row, err := queryRow(ctx, c, "SELECT current_setting('fsync'), current_setting('full_page_writes'), current_setting('neon.timeline_id', true)")
+		if err == nil {
+			off = unsafeSettings(row[0], row[1], row[2])
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read the database's settings: %w", classify(err))
+	}
+	return off, nil
+}
+
+func unsafeSettings(fsync, fullPageWrites, neonTimeline string) (off []string) {
+	if neonTimeline != "" { // Neon runs with fsync off, because its storage service makes the commits durable
+		return nil
+	}
+	if fsync != "on" {
+		off = append(off, "fsync")
+	}
+	if fullPageWrites != "on" {
+		off = append(off, "full_page_writes")
+	}
+	return off
+}
+
+const nowSQL = `SELECT (extract(epoch FROM clock_timestamp()) * 1000)::int8`
+
+// Now returns the time by the database's clock, which is the same for all servers.
+func (l *Log) Now(ctx context.Context) (now time.Time, err error) {
+	err = l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
+		return query(ctx, c, statement{sql: nowSQL}, func(row [][]byte) error {
+			cols := columns{row: row}
+			now = time.UnixMilli(cols.int8())
+			return cols.err("time")
+		})
+	})
+	if err != nil {
+		return time.Time{}, fmt.Errorf("read the database's clock: %w", classify(err))
+	}
+	return now, nil
+}
+
+const (
+	// tablesSQL changes when a dump is read in, or the database is copied.
+	tablesSQL = `SELECT hashtextextended(concat_ws(' ', '{schema}.head'::regclass::oid, oid%s), 0) | 1 FROM pg_database WHERE datname = current_database()`
+	// clusterSQL changes with a promotion, and with initdb: a new cluster gives out the same OIDs again.
+	clusterSQL = `, ` + timelineSQL + `, (pg_control_system()).system_identifier`
+)
+
+// Home returns a number that changes whenever the log may have been replaced by an older copy, as far as the database tells. It is not 0.
+func (l *Log) Home(ctx context.Context) (name int64, err error) {
+	err = l.read(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
+		ask := func(more string) error {
+			return query(ctx, c, statement{sql: l.q(fmt.Sprintf(tablesSQL, more))}, func(row [][]byte) error {
+				cols := columns{row: row}
+				name = cols.int8()
+				return cols.err("home")
+			})
+		}
+		if err := ask(clusterSQL); !timelineUnavailable(err) {
+			return err
+		}
+		return ask("")
+	})
+	if err != nil {
+		return 0, fmt.Errorf("identify the database: %w", classify(err))
+	}
+	return name, nil
+}
+
+// tracesSQL needs only the primary key. The driver updates a row only to repair it, or in an upgrade of the schema.
+const tracesSQL = "SELECT count(*), pg_stat_get_tuples_updated('{schema}.log'::regclass) FROM {schema}.log"
+
+// Traces implements drivers.Exposed.
+func (l *Log) Traces(ctx context.Context) (t drivers.Traces, _ error) {
+	var rows int64
+	var v *view
+	err := l.readIn(ctx, laneChores, func(_ context.Context, c *pgconn.PgConn) (err error) { // a long log may take longer than Options.Answer
+		v, err = l.readView(ctx, c, &viewQuery{
+			above: everywhere, statements: []statement{{sql: l.q(tracesSQL)}},
+			rows: func(_ int, row [][]byte) error {
+				cols := columns{row: row}
+				rows, t.Updates = cols.int8(), cols.int8()
+				return cols.err("traces")
+			},
+		})
+		return err
+	})
+	if errors.Is(err, drivers.ErrCorrupt) {
+		t.Missing = true
+		return t, nil
+	}
+	if err != nil {
+		return t, fmt.Errorf("count the rows: %w", classify(err))
+	}
+	due := v.last.Position - v.mark
+	for at := v.ledger.Next(0); at <= v.mark; at = v.ledger.Next(at) {
+		due++
+	}
+	t.Missing = rows < due
+	return t, nil
+}

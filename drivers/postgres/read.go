@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -403,3 +404,96 @@ const rowBytes = 110
 
 const sizeSQL = `SELECT pg_total_relation_size(o) + pg_total_relation_size('{schema}.head'::regclass) + pg_total_relation_size('{schema}.servers'::regclass),
 	pg_stat_get_live_tuples(o), pg_stat_get_dead_tuples(o) FROM (SELECT '{schema}.log'::regclass::oid AS o) log`
+
+// snapshotTx is a read-only transaction that sees one state of the log.
+type snapshotTx struct {
+	log  *Log
+	mu   *sync.Mutex // guards conn; in a read-only log, every snapshotTx shares this mutex and conn with Log.frozen
+	conn *conn       // nil once the transaction has ended
+}
+
+// snapshotSQL begins a snapshotTx. Its first SELECT takes the snapshot. The idle timeout is off, because the reader may pause.
+var snapshotSQL = beginReadSQL + "; " + tuneSQL + "; " + noIdleTimeoutSQL
+
+// snapshot begins a read-only transaction. The caller must close it.
+func (l *Log) snapshot(ctx context.Context, in lane) (*snapshotTx, error) {
+	if l.frozen != nil {
+		return &snapshotTx{log: l, mu: l.frozen.mu, conn: l.frozen.conn}, nil
+	}
+	for t := l.newRetrier(in); ; {
+		c, err := l.acquire(ctx, in)
+		if err != nil {
+			return nil, err
+		}
+		f := &snapshotTx{log: l, mu: new(sync.Mutex), conn: c}
+		err = f.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return run(ctx, c, snapshotSQL) })
+		l.recordResult(c.pg(), err)
+		if err == nil {
+			return f, nil
+		}
+		if f.close(); !t.again(ctx, err) {
+			return nil, l.finalError(ctx, err)
+		}
+	}
+}
+
+// exchange runs fn in the transaction. It does not retry, because the snapshot cannot be restarted.
+func (f *snapshotTx) exchange(ctx context.Context, fn func(context.Context, *pgconn.PgConn) error) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := f.log.usable(ctx); err != nil { // check under the lock, because Log.Close releases the connection of Log.frozen
+		return err
+	}
+	if f.conn == nil {
+		return errExpired
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), f.log.opts.Answer)
+	defer cancel()
+	return fn(ctx, f.conn.pg())
+}
+
+// close ends the transaction and releases its connection. In a read-only log, every snapshotTx shares the transaction of Log.frozen.
+// Only closing Log.frozen itself ends that transaction.
+func (f *snapshotTx) close() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l := f.log; l.frozen != nil && l.frozen != f || f.conn == nil {
+		return
+	}
+	f.log.abandon(f.conn)
+	f.conn = nil
+}
+
+// errExpired means that a Load in a Database has had to end its snapshot, which it may keep only for a bounded time.
+var errExpired = errors.New("the snapshot has ended")
+
+// readAsOf is like slice.read, for a Load whose snapshot has ended. The parameter "then" is the view of that snapshot.
+//
+// Rows never change. So the slice is the one that the snapshot had, if the log still has the snapshot's last batch, and both ledgers list
+// the same positions in the slice.
+func (s *slice) readAsOf(ctx context.Context, c *pgconn.PgConn, l *Log, then *view) error {
+	return inSnapshot(ctx, c, func() error {
+		if err := s.read(ctx, c, l); err != nil {
+			return err
+		}
+		now := s.view
+		overtaken := fmt.Errorf("%w: the log was compacted while it was read for more than %v: try again", drivers.ErrScrubbed, l.opts.snapshotTime)
+		if !now.ledger.Has(then.last.Position) {
+			return overtaken
+		}
+		for at := s.opts.After; at < min(s.next, max(now.mark, then.mark)); at = then.ledger.Next(at) {
+			if min(then.ledger.Next(at), s.next+1) != min(now.ledger.Next(at), s.next+1) {
+				return overtaken
+			}
+		}
+		var last row
+		err := query(ctx, c, l.checkStatement(then.bounds().End), func(values [][]byte) error {
+			last = decodeRow(values)
+			return nil
+		})
+		if err == nil && last.batch != then.last.batch {
+			return drivers.ErrDiverged
+		}
+		return err
+	})
+}

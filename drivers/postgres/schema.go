@@ -255,3 +255,192 @@ func (l *Log) q(sql string) string { return strings.ReplaceAll(sql, "{schema}", 
 
 // quoteLiteral quotes s as an SQL string. It does not escape backslashes, because Options.validate refuses them in names.
 func quoteLiteral(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }
+
+// statements holds the SQL of appends, reads and scrubs, with the schema's name filled in. For other SQL, Log.q fills it in on each use.
+type statements struct {
+	lock, insert, head, ledger, slice, metas, check, fence, scrub, scrubOn, values string
+}
+
+// headTable names the table "head" as h, and its first column as "id", whatever the name of that column is (see shutOutSQL).
+const headTable = "{schema}.head h (id)"
+
+// stateColumns lists the columns of the type head.
+const stateColumns = "version::bigint, scrubbed, digest, unchecked, reached, seal"
+
+// setHeadSQL returns the assignments that store a parameter made by head.param.
+func setHeadSQL(param string) string {
+	return fmt.Sprintf("version = (%[1]s)[1], scrubbed = (%[1]s)[2], digest = (%[1]s)[3], unchecked = (%[1]s)[4], reached = (%[1]s)[5], seal = (%[1]s)[6]", param)
+}
+
+func (l *Log) newStatements() *statements {
+	q := l.q
+	return &statements{
+		// The statements "lock", "check" and "values" look up rows by primary key.
+		lock:   q("SELECT fence, " + stateColumns + " FROM " + headTable + " WHERE h.id = 1 FOR UPDATE"),
+		insert: q(insertSQL),
+		head:   q(headSQL),
+		ledger: q(ledgerSQL),
+		slice:  q(sliceSQL),
+		metas:  q(metasSQL),
+		check:  q("SELECT " + rowColumns + " FROM {schema}.log WHERE position = $1"),
+		fence:  q("UPDATE {schema}.head SET fence = fence + 1 WHERE true RETURNING fence"),
+		// The statement scrubOn checks the timeline; scrub does not.
+		scrub:   strings.ReplaceAll(q(scrubSQL), "{timeline}", "''"),
+		scrubOn: strings.ReplaceAll(q(scrubSQL), "{timeline}", timelineSQL),
+		values:  q("SELECT position, value, sums FROM {schema}.log WHERE position = ANY($1)"),
+	}
+}
+
+const defaultName = "keelson"
+
+// rolePathSQL returns the role, and the search path that ALTER ROLE has set, or "". A setting for this database comes first.
+const rolePathSQL = `SELECT session_user, coalesce((SELECT substr(setting, 13) FROM pg_db_role_setting s, unnest(s.setconfig) setting
+WHERE setting LIKE 'search_path=%' AND s.setrole = (SELECT oid FROM pg_roles WHERE rolname = session_user)
+AND s.setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())) ORDER BY s.setdatabase DESC LIMIT 1), '')`
+
+// checkSearchPath refuses the default name if the URL, the environment or the role has a search path that is meant to keep data apart.
+// Other programs separate their data in that way, but only Options.Name selects a log. So two clusters would read each other's keys.
+func (l *Log) checkSearchPath(ctx context.Context) error {
+	if l.opts.AnySearchPath {
+		return nil
+	}
+	return l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error {
+		row, err := queryRow(ctx, c, rolePathSQL)
+		if err != nil {
+			return err
+		}
+		of, path := "the connection", pgclient.SearchPath(l.connConfig())
+		if path == "" {
+			of, path = "the role", row[1]
+		}
+		if !separates(path, row[0]) {
+			return nil
+		}
+		return fmt.Errorf("%w: the search_path of %s (%s) does not select a store, so all search paths would share the schema keelson: "+
+			"give each store its own --datastore-name, or remove search_path if that schema is this cluster's", errRefused, of, path)
+	})
+}
+
+// separates reports whether a role's search path seems meant to keep data apart. That is not so if it leads to public, as the default
+// path does, or to the log's own schema.
+func separates(path, role string) (personal bool) {
+	for schema := range strings.SplitSeq(path, ",") {
+		switch strings.ToLower(strings.Trim(schema, `" `)) {
+		case "$user":
+			personal = role != defaultName
+		case "pg_catalog", "pg_temp":
+		case "", "public", defaultName:
+			return false
+		default:
+			return true
+		}
+	}
+	return personal
+}
+
+// CheckUnused returns drivers.ErrLocked while a live server has the log open. It might not notice a server that is disconnected.
+func CheckUnused(ctx context.Context, opts Options) error {
+	return unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error { return l.checkUnused(ctx, c) })
+}
+
+// FreezeSQL returns a statement that keeps all writers out of a log until the caller's transaction ends. Reads go on.
+// The statement fails if the log has grown beyond the given position.
+func FreezeSQL(name string, position int64) string {
+	return fmt.Sprintf(`DO $$ BEGIN
+	LOCK TABLE %[1]s.log IN SHARE MODE;
+	IF EXISTS (SELECT FROM %[1]s.log WHERE position > %[2]d) THEN RAISE 'a server has just written to the store: stop all of its servers'; END IF;
+END $$`, pgclient.Quote(name), position)
+}
+
+// checkUnused returns drivers.ErrLocked while a live server has the log open.
+func (l *Log) checkUnused(ctx context.Context, c *pgconn.PgConn) error {
+	row, err := queryRow(ctx, c, l.q(fmt.Sprintf("SELECT count(*)::text FROM {schema}.servers WHERE seen > now() - interval '%d ms'", drivers.PresenceTTL.Milliseconds())))
+	if err == nil && row[0] != "0" {
+		err = fmt.Errorf("%w: stop all of its servers. A killed server counts for %v", drivers.ErrLocked, drivers.PresenceTTL)
+	}
+	return err
+}
+
+// Exists reports whether the database has a log with this name.
+func Exists(ctx context.Context, opts Options) (exists bool, err error) {
+	err = unopened(ctx, opts, func(ctx context.Context, l *Log, c *pgconn.PgConn) error {
+		row, err := queryRow(ctx, c, countTablesSQL+quoteLiteral(l.opts.Name))
+		exists = err == nil && row[0] != "0"
+		return err
+	})
+	return exists, err
+}
+
+// unopened calls fn with a connection, without opening or creating the log.
+func unopened(ctx context.Context, opts Options, fn func(context.Context, *Log, *pgconn.PgConn) error) error {
+	opts = opts.withDefaults()
+	if err := opts.validate(); err != nil {
+		return err
+	}
+	l := newLog(opts)
+	defer l.Close()
+	l.serverAccepted.Store(true) // a log on a look-alike can still be set aside
+	if err := l.connect(ctx); err != nil {
+		return err
+	}
+	return l.exchange(ctx, func(ctx context.Context, c *pgconn.PgConn) error { return fn(ctx, l, c) })
+}
+
+const (
+	// ownSchemaSQL returns whether a schema exists, and whether its tables have the columns of a log.
+	ownSchemaSQL = `SELECT (count(*) > 0)::text, (count(*) FILTER (WHERE (r.relname, a.attname) IN
+	(('log', 'batch'), ('log', 'meta'), ('head', 'scrubbed'), ('head', 'fence'))) = 4)::text
+FROM pg_namespace n LEFT JOIN pg_class r ON r.relnamespace = n.oid AND r.relname IN ('log', 'head')
+LEFT JOIN pg_attribute a ON a.attrelid = r.oid WHERE n.nspname = `
+
+	// dropSQL has no CASCADE. So it fails if the schema holds anything else, or if anything depends on its tables.
+	dropSQL = "DROP TABLE IF EXISTS %[1]s.head, %[1]s.log, %[1]s.ledger, %[1]s.servers; DROP SCHEMA %[1]s"
+
+	codeDependentObjects = "2BP01"
+)
+
+// Drop removes a log with its schema, and what a killed restore has left of a Draft with that name. It succeeds if there is no such
+// schema. The calls of servers that still have the log open fail afterwards.
+//
+// Drop changes nothing and returns drivers.ErrForeign if the schema holds anything but a log, or no log.
+func (db *Database) Drop(ctx context.Context, name string) error {
+	opts := Options{Database: db, Name: name}.withDefaults()
+	opts.Name = name // an empty name must not mean the default
+	if err := opts.validate(); err != nil {
+		return fmt.Errorf("drop a log: %w", err)
+	}
+	l := newLog(opts)
+	defer l.Close()
+	err := l.connect(ctx)
+	if err == nil {
+		err = l.exchangeIn(ctx, laneWaits, l.drop)
+	}
+	if err != nil {
+		return fmt.Errorf("drop the log %s: %w", name, classify(err))
+	}
+	return nil
+}
+
+func (l *Log) drop(ctx context.Context, c *pgconn.PgConn) error {
+	// The lock waits for a Draft with this name, and for another Drop.
+	if err := run(ctx, c, beginSQL+"; "+tuneWriteSQL+"; SELECT pg_advisory_xact_lock("+nameLock(l.opts.Name)+")"); err != nil {
+		return err
+	}
+	for _, schema := range [...]string{l.opts.Name, l.opts.Name + draftSuffix} {
+		row, err := queryRow(ctx, c, ownSchemaSQL+quoteLiteral(schema))
+		switch {
+		case err != nil:
+			return err
+		case row[0] != "true":
+			continue
+		case row[1] != "true":
+			return fmt.Errorf("%w: schema %s has no log, so it was left alone", drivers.ErrForeign, schema)
+		}
+		if err = run(ctx, c, fmt.Sprintf(dropSQL, pgclient.Quote(schema))); code(err) == codeDependentObjects {
+			return fmt.Errorf("%w: another program has objects in schema %s, or objects that use its tables: remove these first: %w", drivers.ErrForeign, schema, err)
+		} else if err != nil {
+			return err
+		}
+	}
+	return run(ctx, c, commitSQL)
+}

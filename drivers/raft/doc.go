@@ -15,7 +15,7 @@
 //   - marker: Raft's snapshot. It has none of the database's rows. The Raft entries up to the marker may be removed.
 //   - cut: shorten the Raft log by removing its entries up to the marker.
 //   - copy: the rows of the database, which a member fetches from another member (copy.go).
-//   - hold: pause saves and cuts while another program, such as cp, reads the data directory (hold.go).
+//   - hold: pause saves and cuts while another program, such as cp, reads the data directory (disk.go).
 //   - alone: the cluster has no other member, not even a learner. In contrast, "only voter" means that there may be learners.
 //
 // # The path of a write
@@ -66,14 +66,14 @@
 // R9. A damaged row is replaced only with the committed entry of the same position, and only if that passes its checksums. A member
 // makes the checksums when a batch enters the tail, and they stay with the row in copies. Serving rows for healing never heals.
 //
-// R10. A single server may end its tail with batches that are not committed yet (ahead.go). They are proposed in their order, with no
+// R10. A single server may end its tail with batches that are not committed yet (single.go). They are proposed in their order, with no
 // other command between them. They are never refused after a failed write, and never flushed before they are committed.
 //
 // R11. A copy is installed only if it continues this member's log. It must not have another batch where that log ends, and the CopyJudge
 // must miss no write in it. Otherwise the member keeps its database, and fails with drivers.ErrDiverged. Entries that it does not know to be
 // committed do not count, such as its last ones after a crash: a healthy former leader has such entries too.
 //
-// R12. The note in committed.go names only committed entries. If another entry is committed in the place of one, the member records
+// R12. The note in recover.go names only committed entries. If another entry is committed in the place of one, the member records
 // the loss before it lowers the note. So a crash records nothing, and neither does a loss that the leader makes up for.
 // The only voter serves reads before it commits anything, so Start looks for a loss. A note that cannot be written is retried at each commit.
 //

@@ -76,7 +76,7 @@ type Log struct {
 	freed             wake.Signal         // signaled when the semaphore above is released
 	saveRequests      chan struct{}
 	raftLog, database diskState
-	inReserve         atomic.Bool // see room.go
+	inReserve         atomic.Bool // see disk.go
 	copyTooLarge      atomic.Bool
 	// unresolved is set while the outcome of an append is not known.
 	unresolved atomic.Bool
@@ -207,7 +207,7 @@ func (l *Log) usable(ctx context.Context) error {
 }
 
 // ReadIndex implements drivers.Log; see reads.go. It returns drivers.ErrNoQuorum if no majority answers within Options.Timeout, and
-// drivers.ErrNoLeader if this member's Raft loop is stalled (see stall.go), or its Raft log has proved wrong.
+// drivers.ErrNoLeader if this member's Raft loop is stalled (see disk.go), or its Raft log has proved wrong.
 func (l *Log) ReadIndex(ctx context.Context) (b drivers.Bounds, err error) {
 	if err := l.usable(ctx); err != nil {
 		return b, fmt.Errorf("read index: %w", err)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -108,7 +109,7 @@ type node struct {
 	// the marker's index. It is set at startup and by node.install, and cleared by resendSnapshotAck.
 	unackedMarker uint64
 	counts        counts
-	// abstaining is the number of ticks for which this member still stays out of elections (damage.go).
+	// abstaining is the number of ticks for which this member still stays out of elections (recover.go).
 	abstaining int
 	// unmarked limits the log lines about a marker that cannot be written.
 	unmarked reminder.Reminder
@@ -357,3 +358,183 @@ func (n *node) setLeader(leader uint64, leading bool) {
 	n.leader.Store(leader)
 	n.changed.All()
 }
+
+// ErrBusy means that the inbox was full and an important message was dropped. The sender should call Unreachable.
+var ErrBusy = errors.New("raft: messages arrive faster than they are processed")
+
+// The limits of the inbox. An empty inbox accepts a message of any size.
+const (
+	inboxSize  = 4096
+	inboxBytes = 2 * maxInflightBytes
+)
+
+// inbox queues messages from other members for the loop, and never blocks. A full inbox drops messages, which Raft tolerates.
+type inbox struct {
+	wake chan struct{} // signaled after a push
+
+	mu       sync.Mutex
+	messages []*raftpb.Message
+	bytes    int
+}
+
+func newInbox() *inbox { return &inbox{wake: make(chan struct{}, 1)} }
+
+// sizeOf estimates the memory that m uses.
+func sizeOf(m *raftpb.Message) int {
+	size := 64 + len(m.GetContext()) + len(m.GetSnapshot().GetData())
+	for _, e := range m.GetEntries() {
+		size += 32 + len(e.GetData())
+	}
+	return size
+}
+
+// push queues m, or drops m if the inbox is full. It returns ErrBusy if the sender must be told that m was dropped.
+func (b *inbox) push(m *raftpb.Message) error {
+	size := sizeOf(m)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.messages) >= inboxSize || len(b.messages) > 0 && b.bytes+size > inboxBytes {
+		// The sender assumes that entries and snapshots arrive, so report their loss. The sender repeats other messages anyway.
+		if len(m.GetEntries()) > 0 || m.GetType() == raftpb.MsgSnap {
+			return ErrBusy
+		}
+		return nil
+	}
+	b.messages = append(b.messages, m)
+	b.bytes += size
+	select {
+	case b.wake <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+func (b *inbox) takeAll() []*raftpb.Message {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	all := b.messages
+	b.messages, b.bytes = nil, 0
+	return all
+}
+
+// storage implements raft.Storage. Only the loop uses it.
+type storage struct {
+	*wal.WAL
+	known recovered
+	node  *node
+}
+
+// InitialState returns the state after the replay in Open. It raises the commit index to the last replayed entry, which is committed.
+func (s storage) InitialState() (*raftpb.HardState, *raftpb.ConfState, error) {
+	hs, _, err := s.WAL.InitialState()
+	if hs != nil && hs.GetCommit() < s.known.last.index {
+		hs.Commit = new(s.known.last.index)
+	}
+	return hs, s.known.conf, err
+}
+
+// Entries adds a remedy to an error about damage. Raft panics with that error: see node.failIfUnread.
+func (s storage) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
+	entries, err := s.WAL.Entries(lo, hi, maxSize)
+	if err != nil && !errors.Is(err, raft.ErrCompacted) && !errors.Is(err, raft.ErrUnavailable) {
+		s.node.unread = s.node.log.withRemedy(err)
+		return nil, s.node.unread
+	}
+	return entries, err
+}
+
+// failIfUnread turns Raft's panic after a failed read into a failure of this member. The loop must defer it directly.
+func (n *node) failIfUnread() {
+	if n.unread != nil && recover() != nil {
+		n.fail(n.unread)
+	}
+}
+
+// Snapshot returns a marker (Raft's snapshot; see flush.go) with the newest configuration. An older marker might omit a new member, and
+// that member would reject it. If the stored marker is too old and cannot be advanced now, Snapshot returns
+// ErrSnapshotTemporarilyUnavailable. Raft retries after that error, and panics on any other.
+func (s storage) Snapshot() (*raftpb.Snapshot, error) {
+	snap, err := s.WAL.Snapshot()
+	if err != nil || snap.GetMetadata().GetIndex() >= s.node.confIndex {
+		return snap, err
+	}
+	switch index, err := s.node.moveMarker(); {
+	case err != nil:
+		if s.node.unmarked.Due(err.Error()) { // Raft asks again with each heartbeat
+			s.node.logger.Error("a member waits for a copy of the database, but its start cannot be recorded, trying again", "error", err)
+		}
+		return nil, raft.ErrSnapshotTemporarilyUnavailable
+	case index == 0:
+		s.node.log.requestSave()
+		return nil, raft.ErrSnapshotTemporarilyUnavailable
+	}
+	s.node.unmarked.Over()
+	return s.WAL.Snapshot()
+}
+
+// Counts holds this member's Raft metrics, counted since its start. Unlike Log.Status, Log.Counts does not block
+// while the Raft loop waits for the disk.
+type Counts struct {
+	// Committed and Applied are the indexes of the last committed and the last applied Raft entry.
+	Committed, Applied uint64
+	// LeaderChanges counts how often this member learned of a new leader.
+	LeaderChanges uint64
+	// LateHeartbeats counts the heartbeats that this member sent more than one interval late.
+	LateHeartbeats uint64
+	// SlowReads counts the ReadIndex rounds that timed out and were repeated.
+	SlowReads uint64
+	// Installing is set while a fetched copy replaces the database.
+	Installing bool
+}
+
+// Counts returns the metrics, or false before Start.
+func (l *Log) Counts() (Counts, bool) {
+	n := l.node.Load()
+	if n == nil {
+		return Counts{}, false
+	}
+	applied := n.applied.Load()
+	return Counts{
+		Committed: max(n.counts.committed.Load(), applied), Applied: applied, LeaderChanges: n.counts.leaders.Load(),
+		LateHeartbeats: n.counts.late.Load(), SlowReads: n.counts.slowReads.Load(), Installing: n.counts.installing.Load(),
+	}, true
+}
+
+type counts struct {
+	committed, leaders, late, slowReads atomic.Uint64
+	installing                          atomic.Bool
+	beat                                time.Time // when the leader's last heartbeats went out; zero if it has sent none
+}
+
+// tick counts late heartbeats. As in etcd, a heartbeat is late if it follows the previous one by more than two intervals.
+func (c *counts) tick(n *node, now time.Time) {
+	if n.state != raft.StateLeader {
+		c.beat = time.Time{}
+		return
+	}
+	if !c.beat.IsZero() && now.Sub(c.beat) > 2*n.log.opts.HeartbeatInterval {
+		conf := n.conf.Load()
+		c.late.Add(uint64(len(conf.GetVoters()) + len(conf.GetLearners()) - 1))
+	}
+	c.beat = now
+}
+
+// raftLogger lets the Raft library log to slog. Raft's Info messages are logged at the Debug level, because this package logs the
+// important events itself.
+type raftLogger struct{ to *slog.Logger }
+
+func (l raftLogger) Debug(v ...any)            { l.to.Debug(fmt.Sprint(v...)) }
+func (l raftLogger) Debugf(f string, v ...any) { l.to.Debug(fmt.Sprintf(f, v...)) }
+func (l raftLogger) Info(v ...any)             { l.to.Debug(fmt.Sprint(v...)) }
+func (l raftLogger) Infof(f string, v ...any)  { l.to.Debug(fmt.Sprintf(f, v...)) }
+
+func (l raftLogger) Warning(v ...any)            { l.to.Warn(fmt.Sprint(v...)) }
+func (l raftLogger) Warningf(f string, v ...any) { l.to.Warn(fmt.Sprintf(f, v...)) }
+func (l raftLogger) Error(v ...any)              { l.to.Error(fmt.Sprint(v...)) }
+func (l raftLogger) Errorf(f string, v ...any)   { l.to.Error(fmt.Sprintf(f, v...)) }
+
+// Fatal and Panic must not return. Raft calls them when continuing would break the consensus.
+func (l raftLogger) Fatal(v ...any)            { panic(fmt.Sprint(v...)) }
+func (l raftLogger) Fatalf(f string, v ...any) { panic(fmt.Sprintf(f, v...)) }
+func (l raftLogger) Panic(v ...any)            { panic(fmt.Sprint(v...)) }
+func (l raftLogger) Panicf(f string, v ...any) { panic(fmt.Sprintf(f, v...)) }

@@ -1,16 +1,25 @@
 package raft
 
 import (
+	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
+	"os"
 	"slices"
+	"syscall"
 
+	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/owner"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // recovered is the state after Open has replayed the committed Raft entries.
@@ -196,3 +205,243 @@ func (l *Log) beginTail(snap *raftpb.Snapshot) error {
 }
 
 func removedError(id wal.Identity) error { return fmt.Errorf("member %x: %w", id.Member, ErrRemoved) }
+
+// The code below decides what a member does if its Raft log is damaged, or may have lost its end. See DESIGN.md, "The end of the Raft log".
+
+// withRemedy adds the paths and a remedy to an error about damage in the Raft log. It returns other errors unchanged.
+func (l *Log) withRemedy(err error) error {
+	switch {
+	case !errors.Is(err, drivers.ErrCorrupt):
+		return err
+	case errors.Is(err, errForeign):
+		return fmt.Errorf("%w (%s). Check --data-dir and --wal-dir", err, l.paths())
+	case errors.Is(err, errGap):
+		return fmt.Errorf("%w (%s). %s Otherwise the database was cut off. %s %s", err, l.paths(), goBackToCopy, runRepair, joinAgain)
+	case errors.Is(err, wal.ErrMixed):
+		return fmt.Errorf("%w (%s). %s %s %s", err, l.paths(), goBackToCopy, keepNewer, joinAgain)
+	}
+	return fmt.Errorf("%w. %s %s", err, runRepair, joinAgain)
+}
+
+const runRepair = "Run keelson repair with this --data-dir and --wal-dir: it says what can be saved, and changes nothing without --apply."
+
+func (l *Log) paths() string {
+	return fmt.Sprintf("the database is %s, and the Raft log is in %s", l.opts.Database.Path, l.opts.Dir)
+}
+
+// EndUncertain reports whether the Raft log may have lost acknowledged writes at its end. Open has then logged a warning. A crash alone
+// loses no acknowledged write. But it can leave an end that looks the same as one that the disk has damaged.
+func (l *Log) EndUncertain() bool { return l.endUncertain }
+
+// noteDoubt warns if the end of the Raft log is uncertain. Call it after the replay.
+func (l *Log) noteDoubt() {
+	d := l.wal.Doubt()
+	if d == nil {
+		return
+	}
+	l.endUncertain = true
+	end, _ := l.tail.ends()
+	l.logger.Warn("the end of the Raft log is uncertain", "file", d.Path, "offset", d.Offset, "reason", d.Why, "last-certain-position", end.Position)
+}
+
+// closeRaftLog closes the Raft log after the loop has ended. It leaves no stop note while a doubt about the end still matters, because
+// the note would hide that doubt from the next start.
+func (l *Log) closeRaftLog() error {
+	n := l.node.Load()
+	neverStarted := n == nil && l.wal.Doubt() != nil
+	unconfirmed := n != nil && (n.abstaining > 0 || n.lost != nil) // no leader has confirmed the end yet, or one has disproved it
+	if neverStarted || unconfirmed {
+		return l.wal.Close()
+	}
+	return l.wal.Stop(l.savedAtStop())
+}
+
+// abstainTimeouts is the number of election timeouts for which a member with an uncertain end stays out of elections. That is enough
+// for the other members to elect a leader. The limit is needed because a power failure can leave all members uncertain.
+const abstainTimeouts = 3
+
+// beginAbstaining keeps a member with an uncertain end out of elections. Its vote could elect a member that lacks an acknowledged
+// write. With fewer than three voters, every voter has all such writes.
+func (n *node) beginAbstaining() {
+	if n.log.endUncertain && len(n.conf.Load().GetVoters()) >= 3 {
+		n.abstaining = abstainTimeouts * n.log.opts.electionTicks()
+	}
+}
+
+// tickAbstaining replaces Raft's tick while the member abstains, so that it starts no election. A learner logs nothing, because it has
+// no vote. It abstains all the same, because the entry that promoted it may be among the lost ones.
+func (n *node) tickAbstaining() {
+	if n.abstaining--; n.abstaining == 0 && slices.Contains(n.conf.Load().GetVoters(), n.id) {
+		n.logger.Warn("no leader has confirmed the end of this member's Raft log; the member now takes part in elections, although it may lack writes that it has acknowledged")
+	}
+}
+
+// admits reports whether Raft may see a message, given that this member may have lost entries. It sets n.lost if m proves such a loss.
+func (n *node) admits(m *raftpb.Message) bool {
+	switch m.GetType() {
+	case raftpb.MsgVote, raftpb.MsgPreVote, raftpb.MsgTimeoutNow:
+		return n.abstaining == 0
+	case raftpb.MsgApp:
+		if err := cmp.Or(n.checkCommitted(m), n.checkTakeoverKnown(m)); err != nil {
+			n.lost = err
+			return false
+		}
+	case raftpb.MsgHeartbeat:
+		if m.GetTerm() < n.rn.BasicStatus().GetTerm() {
+			break
+		}
+		// A heartbeat's commit index is never above the last entry that this member has acknowledged to the sender.
+		if last, err := n.wal.LastIndex(); err == nil && m.GetCommit() > last {
+			n.lost = fmt.Errorf("%w: the Raft log in %s ends at entry %d, but this member has acknowledged entry %d. Remove this member from the cluster, empty its data directory and add it again",
+				drivers.ErrCorrupt, n.log.opts.Dir, last, m.GetCommit())
+			return false
+		}
+		if n.abstaining > 0 {
+			// A committed entry of the leader's own term comes after everything that earlier leaders have committed.
+			if term, err := n.wal.Term(m.GetCommit()); err == nil && term == m.GetTerm() {
+				n.abstaining = 0
+			}
+		}
+	}
+	return true
+}
+
+// The code below tells lost writes from a torn write (R12). See DESIGN.md, "The end of the Raft log".
+
+// commitNote is the file datadir.Committed. It names a committed entry, in big-endian numbers:
+//
+//	index (8), term (8), CRC-32 of both (4)
+//
+// The file needs no sync, and its errors are only logged: an old, damaged or missing note only proves less. Only the loop uses it.
+type commitNote struct {
+	file    *os.File // nil if it cannot be opened; the methods of os.File then return an error
+	failure error    // why it cannot be opened
+	warned  bool     // the last write has failed
+	entry   entryID  // the newest entry with data that is known to be committed
+	written entryID
+	lost    bool // a loss is proven, and is not recorded yet
+}
+
+const commitNoteBytes = 20
+
+func encodeCommitNote(e entryID) (b [commitNoteBytes]byte) {
+	binary.BigEndian.PutUint64(b[:], e.index)
+	binary.BigEndian.PutUint64(b[8:], e.term)
+	binary.BigEndian.PutUint32(b[16:], crc32.ChecksumIEEE(b[:16]))
+	return b
+}
+
+func openCommitNote(dir string) (c commitNote) {
+	c.file, c.failure = owner.OpenFile(datadir.Committed.Beside(dir), os.O_CREATE|os.O_RDWR|syscall.O_NOFOLLOW, 0o600)
+	c.entry = readCommitNote(c.file)
+	c.written = c.entry
+	return c
+}
+
+// readCommitNote returns the zero value if the file is nil, or has no valid note.
+func readCommitNote(file *os.File) entryID {
+	var b [commitNoteBytes]byte
+	_, _ = file.ReadAt(b[:], 0)
+	if e := (entryID{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}); encodeCommitNote(e) == b {
+		return e
+	}
+	return entryID{}
+}
+
+// notedCommit returns the entry that the note of a Raft log names, or the zero value. It changes nothing.
+func notedCommit(dir string) entryID {
+	file, _ := os.OpenFile(datadir.Committed.Beside(dir), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
+	defer file.Close()
+	return readCommitNote(file)
+}
+
+func (c *commitNote) write() error {
+	if c.entry == c.written {
+		return nil
+	}
+	b := encodeCommitNote(c.entry)
+	if _, err := c.file.WriteAt(b[:], 0); err != nil {
+		return cmp.Or(c.failure, err)
+	}
+	c.written = c.entry
+	return nil
+}
+
+func (c *commitNote) close() {
+	if !c.lost {
+		_ = c.write()
+	}
+	_ = c.file.Close()
+}
+
+func (n *node) writeCommitNote() {
+	err := n.commitNote.write()
+	if err != nil && !n.commitNote.warned {
+		n.logger.Warn("the last commit cannot be recorded, so the next start could miss a loss at the end of the Raft log", "error", err)
+	}
+	n.commitNote.warned = err != nil
+}
+
+// displacesCommitted reports whether the committed entry e proves that the noted one is lost. Terms never fall along one history,
+// and a leader appends after all committed entries. The second test is needed because the term may have been lost too.
+func (n *node) displacesCommitted(e *raftpb.Entry) bool {
+	noted := n.commitNote.entry
+	proposedHere := n.state == raft.StateLeader && e.GetTerm() == n.term.Load()
+	return e.GetIndex() <= noted.index && (e.GetTerm() > noted.term || proposedHere)
+}
+
+// detectLoss is called before entries are applied, so a loss is recorded before a read that waits for them.
+func (n *node) detectLoss(entries []*raftpb.Entry) {
+	if i := slices.IndexFunc(entries, n.displacesCommitted); i >= 0 {
+		n.lostFrom(entries[i].GetIndex())
+	}
+	if len(entries) > 0 {
+		n.recordLoss()
+	}
+}
+
+// detectLossAtStart is for the only voter, whose reads wait for no entry. No other member can bring back what its Raft log lacks.
+func (n *node) detectLossAtStart() {
+	if last, err := n.wal.LastIndex(); err == nil && n.onlyVoterSinceStart && last < n.commitNote.entry.index {
+		n.lostFrom(last + 1)
+		n.recordLoss()
+	}
+}
+
+func (n *node) lostFrom(first uint64) {
+	c := &n.commitNote
+	n.logger.Error("the Raft log has lost committed entries", "first", first, "last", c.entry.index)
+	c.entry, c.lost = entryID{}, true
+}
+
+// recordLoss records a proven loss. After a failure the next call tries again. The loss is recorded before the note is lowered. Otherwise a
+// crash in between would destroy the only proof.
+func (n *node) recordLoss() {
+	c := &n.commitNote
+	if !c.lost {
+		return
+	}
+	if err := datadir.NoteLoss(n.log.opts.Database.Path); err != nil {
+		return
+	}
+	c.lost = false
+	n.writeCommitNote()
+	_ = disk.SyncFile(c.file) // or a power cut could bring back a loss that the operator has accepted
+	if tell := n.log.opts.LostCommitted; tell != nil {
+		tell()
+	}
+}
+
+// noteCommitted is called after entries were applied and answered.
+func (n *node) noteCommitted(entries []*raftpb.Entry) {
+	c := &n.commitNote
+	for _, e := range entries {
+		if len(e.Data) > 0 && e.GetIndex() > c.entry.index {
+			c.entry = entryID{e.GetIndex(), e.GetTerm()}
+		}
+	}
+	// A copy of the directory must not get a note that is newer than its Raft log.
+	if c.entry != c.written && !c.lost && !n.log.copyWatcher.Active() {
+		n.writeCommitNote()
+	}
+}

@@ -2,6 +2,8 @@ package raft
 
 import (
 	"bytes"
+	"encoding/binary"
+	"fmt"
 	"slices"
 	"sort"
 	"sync"
@@ -52,7 +54,7 @@ type tail struct {
 	// batches holds consecutive batches, up to the end of the log. Those in batches[:flushed] are also in the database.
 	batches      []*applied
 	flushed      int
-	ahead        int // so many of the last batches are not committed yet (ahead.go)
+	ahead        int // so many of the last batches are not committed yet (single.go)
 	aheadBytes   int // their size
 	bytes        int // total size of the committed batches
 	pendingBytes int // total size of the unflushed ones among them
@@ -286,6 +288,84 @@ func withMarks(batches []*applied) []sqlite.Marked {
 	out := make([]sqlite.Marked, len(batches))
 	for i, a := range batches {
 		out[i] = a.marked
+	}
+	return out
+}
+
+func encodeMark(e entryID, chain uint64) (m sqlite.Mark) {
+	binary.BigEndian.PutUint64(m[:], e.index)
+	binary.BigEndian.PutUint64(m[8:], e.term)
+	binary.BigEndian.PutUint64(m[16:], chain)
+	return m
+}
+
+func decodeMark(m sqlite.Mark) (e entryID, chain uint64) {
+	return entryID{binary.BigEndian.Uint64(m[:]), binary.BigEndian.Uint64(m[8:])}, binary.BigEndian.Uint64(m[16:])
+}
+
+func encodeMarkerData(end drivers.End, chain uint64) []byte {
+	out := binary.BigEndian.AppendUint64(nil, uint64(end.Position))
+	out = append(out, end.Batch[:]...)
+	return binary.BigEndian.AppendUint64(out, chain)
+}
+
+func decodeMarkerData(data []byte) (end drivers.End, chain uint64, err error) {
+	if len(data) == 0 {
+		return end, 0, nil
+	}
+	if len(data) != 8+len(end.Batch)+8 {
+		return end, 0, fmt.Errorf("%w: a marker of the Raft log is invalid", drivers.ErrCorrupt)
+	}
+	end.Position = int64(binary.BigEndian.Uint64(data))
+	copy(end.Batch[:], data[8:])
+	return end, binary.BigEndian.Uint64(data[8+len(end.Batch):]), nil
+}
+
+// Hash is the hash of all commands up to a position of the log. Position is normally the end of a batch. Members with the same log
+// have the same hashes.
+type Hash struct {
+	Position int64
+	// Sum is the hash. It is 0 if HashesAt was given a position in the middle of a batch.
+	Sum uint64
+}
+
+// Hashes returns hashes of the log at positions that are spread evenly over the batches in memory. The argument limits the number of
+// hashes. The result is ordered by position, and its last hash is at the end of the log.
+func (l *Log) Hashes(most int) []Hash {
+	most = max(most, 1)
+	t := l.tail
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	n := len(t.batches)
+	if n == 0 {
+		return []Hash{{t.end.Position, t.chain}}
+	}
+	step := (n + most - 1) / most
+	out := make([]Hash, 0, most)
+	for i := (n - 1) % step; i < n; i += step {
+		out = append(out, Hash{t.batches[i].end().Position, t.batches[i].chain})
+	}
+	return out
+}
+
+// HashesAt returns the hashes at the given positions. It omits positions that are not in memory.
+func (l *Log) HashesAt(positions []int64) (out []Hash) {
+	t := l.tail
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, p := range positions {
+		if p == t.end.Position {
+			out = append(out, Hash{p, t.chain})
+			continue
+		}
+		i := sort.Search(len(t.batches), func(i int) bool { return t.batches[i].end().Position >= p })
+		switch {
+		case i == len(t.batches) || p <= t.batches[0].after.Position:
+		case t.batches[i].end().Position == p:
+			out = append(out, Hash{p, t.batches[i].chain})
+		default:
+			out = append(out, Hash{Position: p})
+		}
 	}
 	return out
 }

@@ -29,7 +29,7 @@
 //     old journal is also durable by then. Otherwise a crash could leave a journal beside a file to which it does not belong.
 //   - SQLite may reset the WAL only after a save has succeeded. Until then, each save writes the whole WAL.
 //   - A save writes its stamp (a sequence number) twice: first into the file's trailer, before writing any page, and then into
-//     the header, after writing all pages. So Open notices a copy that was taken during a save (stamp.go).
+//     the header, after writing all pages. So Open notices a copy that was taken during a save (recover.go).
 //
 // # Rows
 //

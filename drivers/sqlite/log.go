@@ -1,18 +1,25 @@
 package sqlite
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
 	"time"
+
+	sqlite3 "github.com/mattn/go-sqlite3"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/memwal"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -64,7 +71,7 @@ type Log struct {
 	openedAt int64
 	// unresolved is set while the outcome of a write is unknown.
 	unresolved atomic.Bool
-	reserved   atomic.Bool // see reserve.go
+	reserved   atomic.Bool // see state.go
 
 	wake   wake.Signal                              // wakes Follow
 	saving atomic.Pointer[func(took time.Duration)] // see OnSave
@@ -363,3 +370,174 @@ func (l *Log) LostRaftLog() bool {
 
 // EndUncertain reports false: only the end of a Raft log can be uncertain.
 func (l *Log) EndUncertain() bool { return false }
+
+// Options configures a log. Only Path is required.
+type Options struct {
+	// Path is the database file, which is created if needed. Its directory must exist. Saves also create Path + "-journal".
+	Path string
+
+	// Lazy makes appends and scrubs visible at once, but durable only with the next save. A crash loses the unsaved changes.
+	// Log.Saved tells how far the log is durable. The caller must keep its own durable copy of all later entries. By default, each
+	// append and scrub saves before it returns.
+	Lazy bool
+
+	// ReadOnly opens a stopped server's log for inspection. Nothing is created or migrated, and writes return ErrReadOnly.
+	// Several processes may inspect a log at once. If the server was killed during a save, Open first rolls that save back.
+	// This needs a writable directory.
+	ReadOnly bool
+
+	// Readers is the number of read connections. Further concurrent reads wait. Default: 4.
+	Readers int
+
+	// WriterCache and ReaderCache limit the page cache of the writer and of each reader, in bytes. While the log is being written, a
+	// reader's cache helps little, because each commit empties that cache. Defaults: 4 MiB and 1 MiB.
+	WriterCache, ReaderCache int64
+
+	// CheckpointBytes is how many bytes of changed pages accumulate in memory before Run saves them. A larger value reduces
+	// disk writes, because a save writes each page once. Default: 4 MiB.
+	CheckpointBytes int64
+
+	// SaveEvery is the longest time that Run leaves a change unsaved. Default: 30 seconds.
+	SaveEvery time.Duration
+
+	// PageSize applies only to a new database. It must be a power of two from 512 to 65536. Default: 4096; DESIGN.md has the
+	// measurements.
+	PageSize int
+
+	// FreePages is the percentage of the file that may be free. Run keeps free pages up to this limit for appends to reuse, so that the
+	// file does not shrink and grow repeatedly. It releases the excess to the file system. With -1, Run releases no pages. Defragment
+	// always releases all free pages. Default: 25. If FreePages is left unset, Run also lets 16 MiB stay free for ten minutes after a
+	// scrub, even if that is more than 25%. Files above 2 GiB keep less than 25% free, because a long free list is slow to release.
+	FreePages int
+
+	// Logger receives warnings from the background work. Default: slog.Default().
+	Logger *slog.Logger
+
+	// Machine can shrink the steps of the work. Only tests set it.
+	Machine machine.Machine
+
+	// vfs names the SQLite VFS that a writable log uses. Tests set this field. Default: unix-excl.
+	vfs string
+	// reserve is how many bytes of free pages the file keeps after a scrub, so that appends can reuse them. They are kept for reserveTime.
+	reserve int64
+}
+
+func (o Options) withDefaults() Options {
+	o.Readers = cmp.Or(o.Readers, 4)
+	o.WriterCache = cmp.Or(o.WriterCache, 4<<20)
+	o.ReaderCache = cmp.Or(o.ReaderCache, 1<<20)
+	o.CheckpointBytes = cmp.Or(o.CheckpointBytes, int64(o.Machine.Size(4<<20)))
+	o.SaveEvery = cmp.Or(o.SaveEvery, 30*time.Second)
+	o.PageSize = cmp.Or(o.PageSize, 4096)
+	if o.FreePages == 0 {
+		o.FreePages, o.reserve = 25, 16<<20
+	}
+	o.vfs = cmp.Or(o.vfs, "unix-excl")
+	o.Logger = cmp.Or(o.Logger, slog.Default())
+	return o
+}
+
+// followLink resolves Path if it is a symbolic link. SQLite keeps the journal next to the target, not the link.
+func (o *Options) followLink() error {
+	info, err := os.Lstat(o.Path)
+	if err != nil || info.Mode()&fs.ModeSymlink == 0 {
+		return nil // later steps handle errors such as a missing file
+	}
+	path, err := filepath.EvalSymlinks(o.Path)
+	if err != nil {
+		return err
+	}
+	o.Path = path
+	return nil
+}
+
+// maxPageSize is SQLite's limit.
+const maxPageSize = 65536
+
+func (o Options) validate() error {
+	if o.Path == "" {
+		return errors.New("the path of the database is missing")
+	}
+	if err := checkVersion(sqlite3.Version()); err != nil {
+		return err
+	}
+	if o.Readers < 1 || o.WriterCache < 0 || o.ReaderCache < 0 || o.CheckpointBytes < 1 || o.SaveEvery < 0 || o.FreePages < -1 {
+		return fmt.Errorf("an option is negative: %d readers, caches of %d and %d bytes, save at %d bytes or after %v",
+			o.Readers, o.WriterCache, o.ReaderCache, o.CheckpointBytes, o.SaveEvery)
+	}
+	if o.PageSize < 512 || o.PageSize > maxPageSize || o.PageSize&(o.PageSize-1) != 0 {
+		return fmt.Errorf("a page size of %d is not a power of two from 512 to 65536", o.PageSize)
+	}
+	return nil
+}
+
+// checkVersion refuses an SQLite that lacks STRICT tables. It would report an intact database as damaged. A program has such a version
+// only if it links the system's library. The arguments are the results of sqlite3.Version.
+func checkVersion(name string, number int, _ string) error {
+	if number < 3_037_000 {
+		return fmt.Errorf("this binary uses SQLite %s, but Keelson needs 3.37.0 or later: update the library, or build without -tags libsqlite3", name)
+	}
+	return nil
+}
+
+// lockFile opens and locks the database file. The lock is exclusive, or shared if readOnly is set.
+//
+// lockFile uses flock on the file itself. The kernel releases this lock when the process dies. Unlike a lock file, the lock cannot be
+// deleted by a cleanup job. The lock also covers other paths to the file, such as links and bind mounts.
+//
+// SQLite also takes fcntl locks, which do not conflict with flock. Those locks alone would not be enough, because a process loses
+// them when it closes any descriptor of the file. That would happen after a second Open in the same process, which fails with
+// ErrLocked and closes its descriptor.
+//
+// On NFS and SMB the two kinds of locks do conflict. There lockFile exchanges the flock for another lock: see yieldToSQLite.
+func lockFile(path string, readOnly bool) (*os.File, error) {
+	flag, how := os.O_RDWR, syscall.LOCK_EX
+	if readOnly {
+		flag, how = os.O_RDONLY, syscall.LOCK_SH
+	}
+	f, err := os.OpenFile(path, flag, 0)
+	if err != nil {
+		if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
+			return nil, readOnlyError(err)
+		}
+		return nil, err
+	}
+	if err = flock(f, how|syscall.LOCK_NB); err == nil {
+		err = yieldToSQLite(f, how)
+	}
+	if err != nil {
+		if errors.Is(err, syscall.EWOULDBLOCK) {
+			err = fmt.Errorf("%w: stop the server that uses %s, or choose another data directory", drivers.ErrLocked, path)
+		}
+		return nil, errors.Join(err, f.Close())
+	}
+	// The file may have been replaced between open and flock.
+	if err := samePath(f, path); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+func flock(f *os.File, how int) error {
+	for {
+		err := syscall.Flock(int(f.Fd()), how)
+		if !errors.Is(err, syscall.EINTR) {
+			return err
+		}
+	}
+}
+
+func samePath(f *os.File, path string) error {
+	a, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	b, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	if !os.SameFile(a, b) {
+		return fmt.Errorf("%w: %s was replaced while it was open", drivers.ErrLocked, path)
+	}
+	return nil
+}

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"maps"
 	"slices"
@@ -24,7 +25,7 @@ type saver struct {
 	log      *Log
 	pageSize int64
 	file     *disk.File // the database
-	length   uint32     // the number of pages before the file's trailer (see stamp.go); the last pages may be unused
+	length   uint32     // the number of pages before the file's trailer (see recover.go); the last pages may be unused
 	journal  journal
 	verifier verifier
 
@@ -529,4 +530,13 @@ func (w *writer) askWAL(pragma *stmt) (progress, error) {
 		return progress{}, errors.New("SQLite does not tell the size of the write-ahead log: the file is busy")
 	}
 	return p, nil
+}
+
+// written counts the bytes that all saves have written. Tests and benchmarks read it.
+var written atomic.Uint64
+
+func writeAt(f io.WriterAt, p []byte, at int64) error {
+	n, err := f.WriteAt(p, at)
+	written.Add(uint64(n))
+	return err
 }

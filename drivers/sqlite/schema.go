@@ -1,10 +1,26 @@
 package sqlite
 
 import (
+	"context"
+	"database/sql/driver"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/internal/base/owner"
+	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // applicationID identifies a Keelson database in the file header. It spells "Keel".
@@ -20,7 +36,7 @@ const applicationID = 0x4b65656c
 //
 // So the last row identifies the end of the log, and a commit does not have to write an extra page to record the end.
 //
-// The table "head" has one row, which appends do not update (see head.go). Its column "changes" is unused since schema 3. The table
+// The table "head" has one row, which appends do not update (see state.go). Its column "changes" is unused since schema 3. The table
 // "ledger" lists the rows up to the scrub mark.
 var migrations = [...]string{
 	`CREATE TABLE log (
@@ -51,7 +67,7 @@ CREATE TABLE ledger (
 }
 
 // schemaVersion is the schema that this code writes. checkedVersion is the first one with checksums. reservedVersion is schema 3
-// with the note of reserve.go.
+// with the note of state.go.
 const (
 	schemaVersion   = int64(len(migrations))
 	checkedVersion  = 3
@@ -100,5 +116,217 @@ func checkSchema(c *conn) error {
 	case version < 1, version < checkedVersion && ledgers > 0: // a flipped bit must not turn the checks off
 		return fmt.Errorf("%w: its header has the schema version %d", drivers.ErrCorrupt, version)
 	}
+	return nil
+}
+
+// create creates an empty log. It does nothing if the path exists.
+//
+// The file is built under a temporary name, and then moved to the path. So even a crash never leaves a partial database
+// there. The move never replaces a file, so two racing processes end up with the same file.
+func create(o Options) error {
+	if _, err := os.Lstat(o.Path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := noLeftovers(o.Path); err != nil {
+		return err
+	}
+	tmp, err := owner.CreateTemp(filepath.Dir(o.Path), filepath.Base(o.Path)+tmpInfix+"*")
+	if err != nil {
+		if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
+			return fmt.Errorf("%w: the directory %s must be writable: %w", drivers.ErrReadOnly, filepath.Dir(o.Path), err)
+		}
+		return err
+	}
+	defer os.Remove(tmp.Name())
+	if err := tmp.Close(); err != nil {
+		return err
+	}
+	if err := makeLog(tmp.Name(), o); err != nil {
+		return err
+	}
+	if err := syncdir.Strict(tmp.Name()); err != nil {
+		return err
+	}
+	if err := syncdir.RenameNoReplace(tmp.Name(), o.Path); err != nil {
+		// Another process may have been faster. It may even have removed the temporary file (see removeLeftovers).
+		if _, missing := os.Lstat(o.Path); missing != nil {
+			return err
+		}
+	}
+	return syncdir.Strict(filepath.Dir(o.Path))
+}
+
+// tmpInfix is part of the temporary name under which a new log file is built.
+const tmpInfix = ".new-"
+
+// noLeftovers returns an error if a -wal or -journal file exists without its database. If a new database were created there, SQLite
+// would delete the leftover file, or even replay it.
+func noLeftovers(path string) error {
+	name, err := findJournalOrWAL(path)
+	if name != "" {
+		return fmt.Errorf("%s exists and may hold commits, but %s is missing: put the database back, or move the other file away to begin an empty log", name, path)
+	}
+	return err
+}
+
+// makeLog turns an empty file into a log.
+func makeLog(path string, o Options) error {
+	c, err := connect(connOptions{path: path, cache: 1 << 20, vfs: o.vfs})
+	if err != nil {
+		return err
+	}
+	if err = initialise(c, o); err == nil {
+		// Switch to WAL mode last, so that the application ID is in the database file and not in its WAL.
+		err = c.exec("PRAGMA journal_mode=WAL")
+	}
+	return errors.Join(err, c.close())
+}
+
+// initialise writes the schema into an empty database.
+func initialise(c *conn, o Options) error {
+	if err := c.exec(fmt.Sprintf("PRAGMA page_size=%d; PRAGMA auto_vacuum=INCREMENTAL", o.PageSize)); err != nil {
+		return err
+	}
+	return migrate(c)
+}
+
+// removeLeftovers deletes the temporary files that remain after a crash during the creation of a log. The caller has locked
+// the database, so the database exists. If another process is still trying to create it, that process cannot succeed, and its temporary
+// file may be deleted too.
+func removeLeftovers(path string) {
+	dir, prefix := filepath.Dir(path), filepath.Base(path)+tmpInfix
+	entries, _ := os.ReadDir(dir) // if this or a removal fails, the next Open tries again
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), prefix) {
+			_ = os.Remove(filepath.Join(dir, e.Name()))
+		}
+	}
+}
+
+// headerBytes is the size of SQLite's header, at the start of page 1.
+const headerBytes = 100
+
+func isSQLite(header []byte) bool {
+	return len(header) == headerBytes && string(header[:16]) == "SQLite format 3\x00"
+}
+
+func readHeader(f *os.File) ([]byte, error) {
+	header := make([]byte, headerBytes)
+	n, err := f.ReadAt(header, 0)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	return header[:n], nil
+}
+
+// checkHeader returns ErrForeign unless the header is that of a Keelson log. It must run before SQLite opens the file, because SQLite
+// might recover or checkpoint a foreign database.
+func checkHeader(header []byte, path string) error {
+	switch {
+	case len(header) == 0:
+		return fmt.Errorf("%w: %s is empty: it was cut off, or another program created it. Remove it to begin an empty log. %s", drivers.ErrForeign, path, damagedHeader)
+	case !isSQLite(header):
+		return fmt.Errorf("%w: %s is not an SQLite database. Nothing was changed; give another path. %s", drivers.ErrForeign, path, damagedHeader)
+	case binary.BigEndian.Uint32(header[68:]) != applicationID:
+		return fmt.Errorf("%w: %s is another program's SQLite database. Nothing was changed; give another path. %s", drivers.ErrForeign, path, damagedHeader)
+	case header[18] != 2 || header[19] != 2:
+		return fmt.Errorf("%w: %s is not in WAL mode: another program has changed it, or it is an incomplete copy. %s", drivers.ErrForeign, path, damagedHeader)
+	}
+	return nil
+}
+
+// takeStock fills the head and the ledger during the migration to schema 3. It takes the rows as they are.
+func takeStock(c *conn) error {
+	scrubbed, err := c.getInt("SELECT scrubbed FROM head WHERE id = 1")
+	if err != nil {
+		return err
+	}
+	end, err := readEnd(c, math.MaxInt64)
+	if err != nil {
+		return err
+	}
+	if err := checkScrubMark(scrubbed, end.Position); err != nil {
+		return err // a checksum would make the damaged mark look intact
+	}
+	var rows ledger.Builder
+	last := int64(0)
+	err = c.each("SELECT position FROM log WHERE position <= ?1 ORDER BY position", 1, func(row []driver.Value) error {
+		position := asInt(row[0])
+		if position <= last {
+			return badRow(position)
+		}
+		rows.Add(position)
+		last = position
+		return nil
+	}, scrubbed)
+	if err != nil {
+		return err
+	}
+	h := head{scrubbed: scrubbed, ledger: rows.Ledger(scrubbed), unchecked: end.Position, reached: end.Position}
+	return h.write(c, h.ledger.Pages())
+}
+
+// sealRetry is how long Log.sealer waits after an error, such as a full disk.
+const sealRetry = time.Minute
+
+// sealer adds checksums to the rows of an older Keelson, until all have them or ctx ends. Each step is a transaction of its own, which
+// also lowers head.unchecked. So a crash only undoes the last steps.
+func (l *Log) sealer(ctx context.Context) {
+	if l.state.Load().unchecked == 0 {
+		return
+	}
+	l.opts.Logger.Info("adding checksums to the rows of an older Keelson", "path", l.opts.Path)
+	var failure reminder.Reminder
+	for l.state.Load().unchecked > 0 {
+		pause := time.Second
+		if !l.held() { // otherwise saves are paused, so leave the WAL's limited memory for appends
+			began := time.Now()
+			err := l.sealRun(ctx)
+			pause = vacuumRest * time.Since(began)
+			if errors.Is(err, drivers.ErrClosed) || ctx.Err() != nil {
+				return
+			}
+			if err != nil {
+				if pause = sealRetry; failure.Due(err.Error()) {
+					l.opts.Logger.Warn("checksums could not be added to the older rows; trying again later", "path", l.opts.Path, "error", err)
+				}
+			}
+		}
+		if !wait.Sleep(ctx, pause) {
+			return
+		}
+	}
+	l.opts.Logger.Info("all rows have checksums now", "path", l.opts.Path)
+}
+
+// sealRun adds checksums to the highest rows that lack them. It rewrites them as Defragment does. An UPDATE would split the full pages.
+func (l *Log) sealRun(ctx context.Context) error {
+	if err := l.lockWriterAfterCheck(ctx); err != nil {
+		return err
+	}
+	defer l.unlockWriter()
+	if l.SaveFailed() {
+		return errors.New("the database cannot be saved") // leave the WAL's limited memory for appends
+	}
+	before := l.state.Load()
+	now := *before
+	err := l.transact(func(w *writer) error {
+		var r run
+		err := w.conn.each(selectSizes+" WHERE position <= ?1 ORDER BY position DESC", 2, r.add, before.unchecked)
+		if err != nil {
+			return err
+		}
+		if now.unchecked = 0; r.full() {
+			now.unchecked = min(r.last, before.unchecked) - 1
+		}
+		if _, err := w.rewrite(before, now.unchecked+1, before.unchecked); err != nil {
+			return err
+		}
+		return now.write(w.conn, nil)
+	})
+	if err != nil {
+		return fmt.Errorf("rows up to %d: %w", before.unchecked, err)
+	}
+	l.state.Store(&now)
 	return nil
 }

@@ -6,6 +6,8 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
+	"unicode"
 	"unicode/utf8"
 
 	"github.com/keelson-io/keelson/internal/cli/command"
@@ -131,4 +133,215 @@ func helpRow(name string, width int, text string) string {
 		first = margin + name + "\n" + indent
 	}
 	return first + strings.Join(display.Wrap(text, helpWidth-len(indent)), "\n"+indent) + "\n"
+}
+
+// cmdCompletion is "keelson completion".
+var cmdCompletion = &command.Command{
+	Name:    "completion",
+	Brief:   "print shell completions",
+	Summary: "Print a script that makes the shell complete commands and flags.",
+	Examples: [2]string{
+		"keelson completion bash > /etc/bash_completion.d/keelson",
+		"keelson completion fish > ~/.config/fish/completions/keelson.fish",
+	},
+	Usage: []string{"SHELL"},
+	Details: `To load it at each start of the shell, add a line:
+
+  ~/.bashrc                    source <(keelson completion bash)
+  ~/.zshrc, after compinit     source <(keelson completion zsh)
+  ~/.config/fish/config.fish   keelson completion fish | source`,
+	MaxArgs:   command.AnyNumber,
+	Choices:   []string{"bash", "zsh", "fish"},
+	NewRunner: func() command.Runner { return new(completionCommand) },
+}
+
+// A shellScript is the completion script of one shell. The script matches the words before the cursor, each followed by a space,
+// against one rule for each command. It offers the flags if the current word begins with a dash, else the subcommands, else files.
+type shellScript struct {
+	// rule is a format. Its arguments are the command and a space, its subcommands, and its flags.
+	head, rule, tail string
+}
+
+const shellRule = "\t'%[1]s') offers='%[2]s' flags='%[3]s' ;;\n\t'%[1]s'*) flags='%[3]s' ;;\n"
+
+var shellScripts = map[string]shellScript{
+	"bash": {`_keelson() {
+	local i before='' offers='' flags='' word=${COMP_WORDS[COMP_CWORD]}
+	for ((i = 1; i < COMP_CWORD; i++)); do before+="${COMP_WORDS[i]} "; done
+	case $before in
+`, shellRule, `	esac
+	if [[ $word == -* ]]; then offers=$flags; fi
+	COMPREPLY=($(compgen -W "$offers" -- "$word"))
+}
+complete -o default -F _keelson keelson
+`},
+	"zsh": {`#compdef keelson
+_keelson() {
+	local i before='' offers='' flags=''
+	for ((i = 2; i < CURRENT; i++)); do before+="${words[i]} "; done
+	case $before in
+`, shellRule, `	esac
+	if [[ $PREFIX == -* ]]; then offers=$flags; fi
+	compadd -- ${=offers} || { compset -P '--*='; _files }
+}
+if [[ $funcstack[1] == _keelson ]]; then _keelson; else compdef _keelson keelson; fi
+`},
+	"fish": {`function __keelson_words
+	set -l before ''
+	set -l offers
+	set -l flags
+	for word in (commandline -opc)[2..]; set before "$before$word "; end
+	switch $before
+`, "\tcase '%[1]s'; set offers %[2]s; set flags %[3]s\n\tcase '%[1]s*'; set flags %[3]s\n", `	end
+	if string match -qr -- '^-[^=]*$' (commandline -ct); set offers $flags; end
+	string join -- \n $offers
+end
+complete -c keelson -f -n '__keelson_words | string length -q' -a '(__keelson_words)'
+`},
+}
+
+type completionCommand struct{}
+
+func (completionCommand) Define(*command.Flags) {}
+
+func (completionCommand) Run(_ context.Context, p *command.Program, args []string) error {
+	script, ok := shellScripts[strings.Join(args, " ")]
+	if !ok {
+		return command.UsageError("name one shell: bash, zsh or fish")
+	}
+	_, err := fmt.Fprint(p.Stdout, script.head, script.rules("", servecmd.Serve), script.tail)
+	return err
+}
+
+// rules returns the rules for a name, which has the flags of c. Those for its subcommands come first, because the first match counts.
+func (s shellScript) rules(name string, c *command.Command) (text string) {
+	for _, child := range children(name) {
+		text += s.rules(child.Name, child)
+	}
+	return text + fmt.Sprintf(s.rule, strings.TrimLeft(name+" ", " "), strings.Join(wordsAfter(name), " "), strings.Join(longFlags(c), " "))
+}
+
+// ManPages returns the man pages by file name: keelson.1, and one for each command. Their footers have the version and the date.
+func ManPages(version string, date time.Time) map[string]string {
+	pages := map[string]string{}
+	add := func(name, summary, body string) {
+		var head roff
+		fmt.Fprintf(&head, ".TH %s 1 %s \"Keelson %s\" \"Keelson Manual\"\n", strings.ToUpper(name), date.UTC().Format(time.DateOnly), version)
+		head.WriteString(".nh\n.ad l\n") // a hyphenated flag could not be copied
+		head.section("Name")
+		head.text(name + " - " + strings.TrimSuffix(summary, "."))
+		pages[name+".1"] = head.String() + body
+	}
+	add("keelson", "an etcd v3 server that keeps its data in SQL", manOverview())
+	for _, c := range allCommands() {
+		add(manName(c.Name), c.Summary, manCommand(c))
+	}
+	return pages
+}
+
+func manName(name string) string { return strings.ReplaceAll(join("keelson", name), " ", "-") }
+
+func manOverview() string {
+	var r roff
+	r.section("Synopsis")
+	r.verbatim("keelson [flags]", "keelson COMMAND [flags]")
+	r.section("Description")
+	r.text("Without a command, keelson runs a server. keelson-serve(1) lists its flags.")
+	for _, g := range table() {
+		r.section(g.title)
+		r.commands(g.commands)
+	}
+	r.section("Files")
+	r.item("/etc/keelson/keelson.env", "The settings of keelson.service.")
+	r.item("/etc/keelson/keelson.yaml", "Its settings after keelson init or keelson join.")
+	r.item("/var/lib/keelson/data", "Its data.")
+	r.item("/var/lib/keelson/pki", "The keys and certificates that those commands make.")
+	r.item("/usr/share/doc/keelson", "The manual.")
+	r.section("Exit status")
+	r.text("0 after success, 1 after a failure, and 2 after wrong usage.")
+	return r.String()
+}
+
+func manCommand(c *command.Command) string {
+	var r roff
+	if len(c.Usage) > 0 {
+		r.section("Synopsis")
+		r.verbatim(usageLines(c)...)
+	}
+	r.section("Description")
+	r.text(c.Summary)
+	for _, p := range paragraphs(c.Details) {
+		r.WriteString(".PP\n")
+		if strings.HasPrefix(p, " ") {
+			r.verbatim(p)
+		} else {
+			r.text(p)
+		}
+	}
+	if below := children(c.Name); len(below) > 0 {
+		r.section("Commands")
+		r.commands(below)
+	}
+	for _, s := range c.Sections() {
+		r.section(s.Title)
+		for _, row := range s.Rows {
+			r.item(row.Syntax, row.Text)
+			if len(row.Variables) > 0 {
+				r.text("(" + strings.Join(row.Variables, ", ") + ")")
+			}
+		}
+	}
+	r.section("Examples")
+	r.verbatim(c.Examples[:]...)
+	r.section("See also")
+	r.text("keelson(1)")
+	return r.String()
+}
+
+// roff builds a page in the language of man(7).
+type roff struct{ strings.Builder }
+
+// roffEscapes has the characters that roff would interpret, or replace with typographic ones.
+var roffEscapes = map[rune]string{'\\': `\e`, '-': `\-`, '\'': `\(aq`, '`': `\(ga`, '"': `\(dq`, '~': `\(ti`, '^': `\(ha`}
+
+func (r *roff) text(text string) {
+	for line := range strings.SplitSeq(text, "\n") {
+		if strings.HasPrefix(line, ".") {
+			r.WriteString(`\&`)
+		}
+		for _, c := range line {
+			switch {
+			case roffEscapes[c] != "":
+				r.WriteString(roffEscapes[c])
+			case c > unicode.MaxASCII:
+				fmt.Fprintf(r, `\[u%04X]`, c)
+			default:
+				r.WriteRune(c)
+			}
+		}
+		r.WriteByte('\n')
+	}
+}
+
+func (r *roff) section(title string) {
+	r.WriteString(".SH ")
+	r.text(strings.ToUpper(title))
+}
+
+func (r *roff) verbatim(lines ...string) {
+	r.WriteString(".nf\n")
+	r.text(strings.Join(lines, "\n"))
+	r.WriteString(".fi\n")
+}
+
+func (r *roff) item(name, text string) {
+	r.WriteString(".TP\n.B ")
+	r.text(name)
+	r.text(text)
+}
+
+func (r *roff) commands(list []*command.Command) {
+	for _, c := range list {
+		r.item(manName(c.Name)+"(1)", c.Summary)
+	}
 }

@@ -2,6 +2,7 @@ package host
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -9,12 +10,21 @@ import (
 	"path/filepath"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/internal/protocol/healpb"
+	"github.com/keelson-io/keelson/internal/status/reclaim"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 )
 
 var _ admin.Host = (*Host)(nil)
@@ -144,4 +154,76 @@ func (h *Host) Stats() map[string]admin.Stats {
 type sizeSample struct {
 	bytes int64
 	at    time.Time
+}
+
+// healService passes an administrator's calls of keelson.v1.Heal on to the store that their metadata name. They can read no value, and
+// change no intact one.
+type healService struct {
+	healpb.UnimplementedHealServer
+	host *Host
+}
+
+func (s healService) Damaged(ctx context.Context, r *healpb.DamagedRequest) (resp *healpb.DamagedResponse, err error) {
+	err = s.call(ctx, func(ctx context.Context, store healpb.HealClient) error {
+		resp, err = store.Damaged(ctx, r)
+		return err
+	})
+	return resp, err
+}
+
+func (s healService) Offer(ctx context.Context, r *healpb.OfferRequest) (resp *healpb.OfferResponse, err error) {
+	err = s.call(ctx, func(ctx context.Context, store healpb.HealClient) error {
+		// A store that was loaded again takes each value for intact until it has read its note. Damaged waits for that.
+		if _, err = store.Damaged(ctx, new(healpb.DamagedRequest)); err == nil {
+			resp, err = store.Offer(ctx, r)
+		}
+		return err
+	})
+	return resp, err
+}
+
+func (s healService) call(ctx context.Context, do func(context.Context, healpb.HealClient) error) error {
+	names := metadata.ValueFromIncomingContext(ctx, adminpb.StoreKey)
+	if len(names) != 1 {
+		return status.Error(codes.Unimplemented, "an administrator heals a store with keelson store heal")
+	}
+	t, leave, err := s.host.visitFor(ctx, names[0])
+	if err != nil {
+		return err
+	}
+	defer leave()
+	s.host.expectMore(t)
+	s.host.logger.Info("healing a store", "store", names[0], "administrator", admin.Administrator(ctx))
+	return t.asRoot(ctx, func(ctx context.Context, conn *grpc.ClientConn) error { return do(ctx, healpb.NewHealClient(conn)) })
+}
+
+// Reclaim implements keelson.v1.Stores.
+func (s storesService) Reclaim(ctx context.Context, r *adminpb.StoreReclaimRequest) (*adminpb.StoreReclaimResponse, error) {
+	t, leave, err := s.host.visitFor(ctx, r.Name)
+	if err != nil {
+		return nil, err
+	}
+	defer leave()
+	if !r.DryRun {
+		s.host.logger.Info("reclaiming the space of a store", "store", r.Name, "administrator", admin.Administrator(ctx))
+	}
+	provider := s.host.providerOf(&catalog.Entry{Name: r.Name})
+	raise := []remedy.Step{provider.call("raise its quota", "set", "--quota=SIZE")}
+	var result *reclaim.Result
+	err = t.asRoot(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		result, err = reclaim.Run(ctx, reclaim.Options{Servers: reclaim.Through(conn), DryRun: r.DryRun, UpTo: r.UpTo, RaiseQuota: raise})
+		return err
+	})
+	if (err != nil || !result.Done) && s.host.isStopping(t) {
+		return nil, status.Errorf(codes.Aborted, `the store was stopped meanwhile: see "keelson store show %s", and reclaim again`, r.Name)
+	}
+	if err != nil {
+		return nil, status.Error(codes.Unavailable, err.Error())
+	}
+	for i := range result.Problems {
+		p := &result.Problems[i]
+		p.SetPlan(provider.ways(p.Plan))
+	}
+	encoded, err := json.Marshal(result)
+	return &adminpb.StoreReclaimResponse{Result: encoded}, err
 }

@@ -1,3 +1,8 @@
+// Package host serves many stores on one port. DESIGN.md explains how it keeps them apart, and their data safe.
+//
+// host.go opens and runs the host. route.go leads a connection to its store, tenant.go loads and unloads the stores, and follow.go takes
+// up changes of the catalog. admin.go has what the admin service may ask of a host. The data*.go files give a store other data.
+// settings.go picks the flags that the host reads itself.
 package host
 
 import (
@@ -7,6 +12,8 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"net/http"
+	"net/http/pprof"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -15,6 +22,9 @@ import (
 	"time"
 
 	"filippo.io/age"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
@@ -275,4 +285,107 @@ func (h *Host) Close() (err error) {
 		err = errors.Join(err, h.database.Close())
 	}
 	return err
+}
+
+// webHandler serves --listen-metrics-urls. It describes the host. A client finds its own store's pages on the client URLs.
+func (h *Host) webHandler() (http.Handler, error) {
+	registry := prometheus.NewRegistry()
+	for _, c := range []prometheus.Collector{
+		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), h.service.Collector(),
+	} {
+		if err := registry.Register(c); err != nil {
+			return nil, fmt.Errorf("register metrics: %w", err)
+		}
+	}
+	mux := http.NewServeMux()
+	mux.Handle("/metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
+		if h.outOfDate() {
+			http.Error(w, "[-]catalog failed: the host's log has the reason", http.StatusServiceUnavailable)
+			return
+		}
+		fmt.Fprintln(w, "ok")
+	})
+	if h.settings.pprof {
+		mux.HandleFunc("/debug/pprof/", pprof.Index)
+		mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
+		mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	}
+	return mux, nil
+}
+
+const (
+	// A store may log linesPerPeriod lines of each level in a logPeriod.
+	linesPerPeriod = 300
+	logPeriod      = time.Minute
+	// maxLogText limits a text in a line. A slow request is logged with its keys.
+	maxLogText = 4 << 10
+)
+
+// rateLimited returns a logger for one store, whose clients must not fill the host's log. A log with debug lines has no limits.
+func rateLimited(l *slog.Logger) *slog.Logger {
+	if l.Enabled(context.Background(), slog.LevelDebug) {
+		return l
+	}
+	return slog.New(rateLimitedHandler{l.Handler(), &logLimits{levels: map[slog.Level]logLimit{}}})
+}
+
+type rateLimitedHandler struct {
+	slog.Handler
+	logLimits *logLimits
+}
+
+type logLimits struct {
+	mu     sync.Mutex
+	levels map[slog.Level]logLimit
+}
+
+type logLimit struct {
+	since        time.Time
+	used, missed int
+}
+
+// take reports whether a line may be logged, and how many were left out before it.
+func (r *logLimits) take(level slog.Level, now time.Time) (missed int, ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	own := r.levels[level]
+	if now.Sub(own.since) >= logPeriod {
+		missed = own.missed
+		own = logLimit{since: now}
+	}
+	if ok = own.used < linesPerPeriod; ok {
+		own.used++
+	} else {
+		own.missed++
+	}
+	r.levels[level] = own
+	return missed, ok
+}
+
+func (h rateLimitedHandler) Handle(ctx context.Context, r slog.Record) error {
+	missed, ok := h.logLimits.take(r.Level, r.Time)
+	if !ok {
+		return nil
+	}
+	short := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
+	for a := range r.Attrs {
+		if a.Value.Kind() == slog.KindString && len(a.Value.String()) > maxLogText {
+			a.Value = slog.StringValue(a.Value.String()[:maxLogText] + "...")
+		}
+		short.AddAttrs(a)
+	}
+	if missed > 0 {
+		short.AddAttrs(slog.Int("not-logged-before", missed))
+	}
+	return h.Handler.Handle(ctx, short)
+}
+
+func (h rateLimitedHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return rateLimitedHandler{h.Handler.WithAttrs(attrs), h.logLimits}
+}
+
+func (h rateLimitedHandler) WithGroup(name string) slog.Handler {
+	return rateLimitedHandler{h.Handler.WithGroup(name), h.logLimits}
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime/metrics"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -212,4 +214,166 @@ func (h *Host) tenantEnded(t *tenant, err error, ran time.Duration) {
 	pause := reloadBackoff.Pause(count)
 	h.failures[name] = &failure{err: err, until: time.Now().Add(pause), count: count}
 	h.logger.Error("the store has failed; the next connection loads it again", "store", name, "error", err, "pause", pause.String())
+}
+
+// stopAfterPanicTime is how long a store may take to stop after a panic. The panic may have left a lock held, so it may never stop.
+const stopAfterPanicTime = 10 * time.Second
+
+// events tells what happens to a store that runs. All fields are required.
+type events struct {
+	// ready is called once the store takes connections.
+	ready    func(*process.HostedStore)
+	diverged func(error)
+	// panicked must end the context of serve. Any goroutine of the store may call it.
+	panicked func()
+}
+
+// serve runs a store until ctx ends or the store fails. A panic in one of its goroutines ends only this store, and not the host.
+func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
+	select {
+	case h.loading <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	// A store counts as loading until it is ready. One that is locked, hangs or is huge goes on without its place after a while.
+	loaded := sync.OnceFunc(func() { <-h.loading })
+	defer loaded()
+	defer time.AfterFunc(loadTurn, loaded).Stop()
+
+	panics := make(chan error, 1)
+	ctx = contain.With(ctx, func(err error) {
+		select {
+		case panics <- err:
+		default:
+		}
+		on.panicked()
+		if p, ok := errors.AsType[*contain.Panic](err); ok {
+			h.logger.Error("a store has panicked, which is a bug of Keelson", "store", t.Name, "error", err, "stack", string(p.Stack))
+		}
+	})
+	opened := make(chan *process.HostedStore, 1)
+	ended := make(chan error, 1)
+	go func() { ended <- contain.Call(ctx, func() error { return h.loadAndRun(ctx, t, opened) }) }()
+	var p *process.HostedStore
+	var ready <-chan struct{}
+	var diverged <-chan error
+	for {
+		select {
+		case p = <-opened:
+			ready = p.Store().Ready()
+			diverged = p.Store().Diverged()
+		case <-ready:
+			ready = nil
+			loaded()
+			if !t.New && !t.Dormant {
+				h.disarmIfRoom(ctx, t.Name, p)
+			}
+			on.ready(p)
+		case why := <-diverged:
+			on.diverged(why)
+		case cause := <-panics:
+			select {
+			case <-ended:
+				return cause
+			case <-time.After(stopAfterPanicTime):
+				return fmt.Errorf("%w. The store has not stopped since. If its files stay locked, restart the host", cause)
+			}
+		case err := <-ended:
+			select {
+			case err = <-panics:
+			default:
+			}
+			return err
+		}
+	}
+}
+
+func (h *Host) loadAndRun(ctx context.Context, t process.Tenant, opened chan<- *process.HostedStore) (err error) {
+	t.Logger = rateLimited(h.logger)
+	if h.database != nil && !t.New {
+		t.Intercept = append(t.Intercept, fence{h, t.Name, t.Location}.intercept)
+	}
+	t.Intercept = append(t.Intercept, h.ownAddresses(t.Name), h.forCustomer(t.Name))
+	p, err := h.hosting.Open(ctx, t)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, p.Close()) }()
+	opened <- p
+	return h.runTrackingBackup(ctx, t, p)
+}
+
+// disarmIfRoom is called when a store has been loaded, as after each change of its quota. A provider has no certificate of the store, and
+// cannot disarm NOSPACE as a client would.
+func (h *Host) disarmIfRoom(ctx context.Context, name string, p *process.HostedStore) {
+	disarm := func() (ended bool) {
+		err := contain.Call(ctx, func() (err error) {
+			ended, err = p.Store().DisarmIfRoom(ctx)
+			return err
+		})
+		if err != nil && ctx.Err() == nil {
+			h.logger.Warn("the alarm NOSPACE stays until the store is loaded again", "store", name, "error", err)
+		}
+		return ended
+	}
+	if !disarm() || h.database == nil {
+		return
+	}
+	h.running.Go(func() { // a host that still has the old quota may raise the alarm again
+		if h.catalog.AwaitHosts(ctx, h.Listing().Version) == nil {
+			_, _ = p.Store().Data.Linearizable(ctx) // after a failure the last known state must do
+			disarm()
+		}
+	})
+}
+
+const (
+	memoryCheck = 200 * time.Millisecond
+	// The memory is tight when the heap has a quarter of it after a garbage collection, or half of it at any time. The collector lets the
+	// heap double, and SQLite needs some too.
+	livePart, usedPart = 4, 2
+	// overdraft is how many times its room a store may hold while the memory is tight. Calls that were admitted can go beyond the room.
+	overdraft = 2
+)
+
+// guardMemory runs until ctx ends. While the memory is tight, it closes the connections of each store whose clients hold too much of it.
+// Otherwise one store's large requests or unread responses could get the whole host killed.
+func (h *Host) guardMemory(ctx context.Context) {
+	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
+	for wait.Sleep(ctx, memoryCheck) {
+		metrics.Read(samples)
+		live := int64(samples[0].Value.Uint64())
+		used := int64(samples[1].Value.Uint64())
+		stacks := int64(samples[2].Value.Uint64())
+		if live+stacks > h.hosting.Memory/livePart || used+stacks > h.hosting.Memory/usedPart {
+			h.checkStores()
+		}
+	}
+}
+
+// checkStores looks at each store in a goroutine of its own, because a store that has panicked may hold its locks for ever.
+func (h *Host) checkStores() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, t := range h.tenants {
+		if t.isLoaded() && !t.stopping && len(t.conns) > 0 && !t.checkingMemory {
+			t.checkingMemory = true
+			go h.hangUpIfOverRoom(t)
+		}
+	}
+}
+
+func (h *Host) hangUpIfOverRoom(t *tenant) {
+	held := t.hosted.Store().ClientBytes()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	t.checkingMemory = false
+	if held <= overdraft*h.hosting.Room || len(t.conns) == 0 {
+		return
+	}
+	for c := range t.conns {
+		c.hangUp()
+	}
+	h.logger.Warn("the host's memory is tight, and this store's clients hold too much of it; their connections are closed",
+		"store", t.entry.Name, "bytes", held, "connections", len(t.conns))
 }

@@ -1,12 +1,18 @@
 package config
 
 import (
+	"encoding/json"
+	"errors"
 	"flag"
+	"fmt"
 	"io"
+	"net/url"
 	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/server/settings"
 )
 
 // group is a heading of the help text and the flags below it, in order.
@@ -319,4 +325,130 @@ func (f *flags) backups(o *Options) {
 	f.text(&o.BackupStore, backupStore, "With --restore-if-empty: the ID of the store to restore, if the directory or bucket has backups of "+
 		"several stores (clusters). A server already restored from a snapshot takes this ID, and adds its changes to that store's backup. "+
 		"'keelson backup list' shows the IDs.")
+}
+
+func (f *flags) sync(o *Options) {
+	f.text(&o.Sync, "sync", "strict: every write is fsynced before it is acknowledged. relaxed (single server only): Kubernetes' events and heartbeats "+
+		"(such as Lease renewals) are acknowledged before the fsync, so a crash may lose the most recent ones. Relaxed mode reduces the wear on an "+
+		"SD card, and keeps those writes fast while the card stalls.")
+	f.duration(&o.SyncInterval, "sync-interval", "With --sync=relaxed: how long a relaxed write may stay in memory, from 1s to 1h. 0: 2 minutes.")
+	f.text(&o.SyncRelaxedPrefixes, "sync-relaxed-prefixes", "With --sync=relaxed: more prefixes of keys whose writes are relaxed, separated by commas.")
+}
+
+func (o *Options) validateSync() error {
+	const only = "--sync=relaxed is only for a single server with a data directory"
+	switch o.Sync {
+	case "", settings.SyncStrict:
+		if o.SyncInterval != 0 || o.SyncRelaxedPrefixes != "" {
+			return errors.New("--sync-interval and --sync-relaxed-prefixes need --sync=relaxed")
+		}
+		return nil
+	case settings.SyncRelaxed:
+	default:
+		return fmt.Errorf("--sync must be strict or relaxed, not %q", o.Sync)
+	}
+	switch others, _ := o.Others(); {
+	case o.Datastore != "":
+		return errors.New(only + ", not for one on Postgres or in memory")
+	case o.Peers != "" || len(others) > 0 || o.Discovers():
+		return errors.New(only + ", but --peers, --initial-cluster or a discovery flag makes this one a member of a cluster")
+	case o.ForceNewCluster:
+		return errors.New("--force-new-cluster needs --sync=strict for that one start")
+	case o.SyncInterval != 0 && (o.SyncInterval < time.Second || o.SyncInterval > time.Hour):
+		return fmt.Errorf("--sync-interval must be from 1s to 1h, not %v", o.SyncInterval)
+	}
+	return nil
+}
+
+const initialRootPassword = "initial-root-password-file"
+
+func (f *flags) firstRoot(o *Options) {
+	g := f.begin("Keelson's own: authentication")
+	g.own, g.security = true, true
+	f.text(&o.InitialRootPasswordFile, initialRootPassword, "A file with root's password, of up to 72 bytes. If authentication is off at a start, the "+
+		"server enables it before it serves clients, and creates the user root if that is missing. "+
+		"The flag never changes a password: if authentication is off and root has a different password, the server serves no clients.")
+}
+
+// validateFirstRoot refuses a cluster that could never admit a member. It must run after validatePeers.
+func (o *Options) validateFirstRoot() error {
+	if o.InitialRootPasswordFile == "" || o.Peers == "" {
+		return nil
+	}
+	peers, err := selfmanage.ParsePeers(o.Peers)
+	if err != nil {
+		return err
+	}
+	urls := slices.Clone(o.ListenPeerURLs)
+	for _, p := range peers {
+		urls = append(urls, mustURLs(p.URL)...)
+	}
+	t, plain := &o.PeerTLS, slices.ContainsFunc(urls, func(u url.URL) bool { return !secure(u) })
+	if plain || t.Empty() || t.TrustedCAFile == "" && !t.ClientCertAuth {
+		return errors.New("--initial-root-password-file with --peers needs peer certificates, because with authentication on only a server with a " +
+			"verified certificate may join: use https in all peer URLs, and give --peer-cert-file, --peer-key-file and --peer-trusted-ca-file")
+	}
+	return nil
+}
+
+// maxSamplingRate is the sampling rate at which every request is traced.
+const maxSamplingRate = 1_000_000
+
+func (f *flags) tracing(o *Options) {
+	f.begin("Distributed tracing")
+	f.boolean(&o.EnableDistributedTracing, "enable-distributed-tracing", "Send spans of requests to an OpenTelemetry collector.")
+	f.text(&o.DistributedTracingAddress, "distributed-tracing-address", "The collector, as host:port. It must accept OTLP over gRPC, without TLS.")
+	f.text(&o.DistributedTracingServiceName, "distributed-tracing-service-name", "The service.name of the spans. Use the same value on all servers.")
+	f.text(&o.DistributedTracingInstanceID, "distributed-tracing-instance-id", "The service.instance.id of the spans. Use a different value on each server.")
+	f.int(&o.DistributedTracingSamplingRate, "distributed-tracing-sampling-rate",
+		"How many requests per million start a trace. A request that is already part of a trace follows the client's sampling decision.")
+}
+
+// validateTracing begins its message like etcd's, including the spelling.
+func (o *Options) validateTracing() error {
+	rate := o.DistributedTracingSamplingRate
+	if !o.EnableDistributedTracing || rate >= 0 && rate <= maxSamplingRate {
+		return nil
+	}
+	want := "positive"
+	if rate > 0 {
+		want = fmt.Sprint("less than ", maxSamplingRate)
+	}
+	return fmt.Errorf("distributed tracing configurition is not valid: (tracing sampling rate must be %s): "+
+		"give --distributed-tracing-sampling-rate a number from 0 to %d", want, maxSamplingRate)
+}
+
+// Rotation is how a log file is rotated.
+type Rotation struct {
+	Path string `json:"-"`
+	// MaxSize is the size in megabytes at which a new file is begun; 0 means 100.
+	MaxSize int `json:"maxsize"`
+	// MaxAge limits the age of old files, in days. MaxBackups limits their number. 0 means no limit.
+	MaxAge     int `json:"maxage"`
+	MaxBackups int `json:"maxbackups"`
+	// LocalTime names old files by local time rather than UTC.
+	LocalTime bool `json:"localtime"`
+	Compress  bool `json:"compress"`
+}
+
+// LogRotation parses LogRotationJSON and finds the single file among LogOutputs.
+func (o *Options) LogRotation() (Rotation, error) {
+	var r Rotation
+	named := []string{LogOutputDefault, LogOutputStderr, LogOutputStdout}
+	files := slices.DeleteFunc(slices.Clone(o.LogOutputs), func(s string) bool { return slices.Contains(named, s) })
+	if len(files) > 1 || len(files) == 0 && len(o.LogOutputs) == 1 {
+		return r, ErrLogRotationOutput
+	}
+	if len(files) == 1 {
+		r.Path = files[0]
+	}
+	switch err := json.Unmarshal([]byte(o.LogRotationJSON), &r); {
+	case errors.As(err, new(*json.SyntaxError)):
+		return r, fmt.Errorf("improperly formatted log rotation config: %w", err)
+	case errors.As(err, new(*json.UnmarshalTypeError)):
+		return r, fmt.Errorf("invalid log rotation config: %w", err)
+	case err != nil:
+		return r, fmt.Errorf("fail to unmarshal log rotation config: %w", err)
+	}
+	return r, nil
 }

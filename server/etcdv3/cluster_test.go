@@ -110,7 +110,7 @@ const (
 	notFoundText   = "etcdserver: member not found"
 )
 
-// The cases cover the table in members.go. If two checks fail, the earlier one decides the error.
+// The cases cover the table in cluster.go. If two checks fail, the earlier one decides the error.
 func TestOrderOfMemberChecks(t *testing.T) {
 	add := func(urls ...string) func(*clusterServer) error {
 		return func(s *clusterServer) error {

@@ -141,13 +141,13 @@ func TestOtherErrors(t *testing.T) {
 	}
 }
 
-// Every sentinel error in sqllog/mvcc/errors.go and sqllog/store.go must have a line in errorTable.
+// Every sentinel error in sqllog/mvcc/index.go and sqllog/store.go must have a line in errorTable.
 func TestTableIsComplete(t *testing.T) {
 	answered := map[string]bool{}
 	for _, e := range errorTable {
 		answered[e.is.Error()] = true
 	}
-	for _, file := range []string{"../../sqllog/mvcc/errors.go", "../../sqllog/store.go"} {
+	for _, file := range []string{"../../sqllog/mvcc/index.go", "../../sqllog/store.go"} {
 		texts := sentinels(t, file)
 		if len(texts) < 3 {
 			t.Errorf("%s has only %d errors", file, len(texts))

@@ -4,12 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/node/quota"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -133,4 +137,111 @@ func costOps(ops []*pb.RequestOp) (sum int64) {
 		}
 	}
 	return sum
+}
+
+// Reclaimer is a Backend whose size includes deleted data until it is asked to free them.
+type Reclaimer interface {
+	Reclaim(ctx context.Context) error
+}
+
+const (
+	// reclaimTime limits one attempt. Requests that add data wait meanwhile.
+	reclaimTime = 30 * time.Second
+	// An attempt must leave 1/reclaimPart of the quota free. Otherwise a full store would try again for every few writes.
+	reclaimPart = 16
+)
+
+// reclaim frees deleted data before they raise the NOSPACE alarm. It reports whether there is room for so many bytes then.
+// The caller holds s.quota.measuring.
+func (s *Server) reclaim(ctx context.Context, need int64) bool {
+	r, ok := s.opts.Backend.(Reclaimer)
+	if !ok || s.opts.Store.Index().Alarmed(int32(pb.AlarmType_NOSPACE)) {
+		return false
+	}
+	// The work must outlast an impatient client, or it would begin anew with each request.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reclaimTime)
+	defer cancel()
+	if err := r.Reclaim(ctx); err != nil {
+		s.opts.Logger.Warn("the database is at its quota, and its deleted rows could not be freed", "error", err)
+	}
+	size, _, err := s.opts.Backend.Size(ctx) // also after a failure: another server may have done the work
+	if err != nil {
+		return false
+	}
+	s.quota.measured.Store(size)
+	return size+need < s.opts.QuotaBackendBytes-s.opts.QuotaBackendBytes/reclaimPart
+}
+
+// scrubOldRoles keeps the changes of a large role from outrunning the scrubs. Only a Reclaimer would shrink again at the quota.
+func (s *Server) scrubOldRoles(ctx context.Context) {
+	if _, shrinks := s.opts.Backend.(Reclaimer); !shrinks && s.opts.Store.Index().MuchGarbage() {
+		ctx, cancel := context.WithTimeout(ctx, time.Second) // a snapshot or a large compaction may hold the scrub up
+		defer cancel()
+		_ = s.opts.Compactor.Finish(ctx) // the compactor tries again
+	}
+}
+
+func (s *Server) quotaService() *quota.Service {
+	return &quota.Service{Store: s.opts.Store, Status: grpcError}
+}
+
+// smallCharge is the size of most objects of Kubernetes.
+const smallCharge = 16 << 10
+
+// limitRate is the step that applies the write rates of the quotas by prefix.
+func (s *Server) limitRate(ctx context.Context, c *unaryCall) (any, error) {
+	charged, err := s.awaitRate(ctx, c.req)
+	if charged {
+		c.began = time.Now()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return c.next(ctx)
+}
+
+// awaitRate waits until the write rates of the quotas admit a request. It reports whether the request was subject to a rate.
+func (s *Server) awaitRate(ctx context.Context, req any) (charged bool, _ error) {
+	switch req.(type) {
+	case *pb.PutRequest, *pb.TxnRequest:
+	default:
+		return false, nil
+	}
+	ix := s.opts.Store.Index()
+	if ix.QuotaCount() == 0 || ctx.Value(forwardedKey{}) != nil {
+		return false, nil
+	}
+	// The handler refuses a request that is too large, or that the user may not make. Such a request must not use up the rate.
+	if r, ok := req.(*pb.TxnRequest); ok && checkTxn(r, s.opts.TxnLimit()) != nil {
+		return false, nil
+	}
+	charge := quota.ChargeOf(ix, req)
+	if len(charge) == 0 {
+		return false, nil
+	}
+	// Measuring a request takes time. One with small puts can hardly use up a rate, whatever else makes it too large.
+	size := func() int { return proto.Size(req.(proto.Message)) }
+	if charge.Largest() > smallCharge && size() > s.opts.RequestLimit() {
+		return false, nil
+	}
+	if ix.AuthEnabled() {
+		if caller, ix, err := s.caller(ctx); err != nil || !mayPut(ix, caller, req) {
+			return false, err
+		}
+	}
+	return true, s.opts.Quotas.Wait(ctx, charge, size)
+}
+
+// mayPut reports whether the caller may write all keys that a request puts.
+func mayPut(ix *mvcc.Index, caller *mvcc.Caller, req any) bool {
+	denied := func(op *pb.RequestOp) bool {
+		return !mayPut(ix, caller, op.GetRequestPut()) || !mayPut(ix, caller, op.GetRequestTxn())
+	}
+	switch r := req.(type) {
+	case *pb.PutRequest:
+		return r == nil || ix.CheckWrite(caller, mvcc.NewRange(r.Key, nil)) == nil
+	case *pb.TxnRequest:
+		return !slices.ContainsFunc(r.GetSuccess(), denied) && !slices.ContainsFunc(r.GetFailure(), denied)
+	}
+	return true
 }

@@ -2,6 +2,7 @@ package listen
 
 import (
 	"cmp"
+	"container/list"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -438,3 +439,105 @@ type inProcess struct{}
 
 func (inProcess) Network() string { return "pipe" }
 func (inProcess) String() string  { return "in-process" }
+
+const (
+	// maxUnrouted is how many connections a Server with a Route may have that it cannot route yet.
+	maxUnrouted = 1024
+	// unroutedTime is how long such a connection is safe from being closed for a newer one. A handshake takes far less.
+	unroutedTime = 2 * time.Second
+)
+
+// unroutedConns bounds the connections that have not finished their handshake and their greeting. They count against no store, and anybody
+// who reaches the port can make them. Without a bound they could take all of the host's file descriptors.
+type unroutedConns struct {
+	places chan struct{} // a semaphore
+
+	mu  sync.Mutex
+	all list.List // of *unroutedConn, the oldest first
+}
+
+type unroutedConn struct {
+	io.Closer
+	since time.Time
+}
+
+func newUnroutedConns(places int) *unroutedConns {
+	return &unroutedConns{places: make(chan struct{}, places)}
+}
+
+// admit waits for a place, and frees one by closing the oldest connection if that has had its time. The caller must call leave once.
+// A nil *unroutedConns admits all.
+func (s *unroutedConns) admit(c io.Closer) (leave func()) {
+	if s == nil {
+		return func() {}
+	}
+	for placed := false; !placed; {
+		select {
+		case s.places <- struct{}{}:
+			placed = true
+		default:
+			select {
+			case s.places <- struct{}{}:
+				placed = true
+			case <-time.After(s.closeOldest()):
+			}
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e := s.all.PushBack(&unroutedConn{c, time.Now()})
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.all.Remove(e) // does nothing after closeOldest
+		<-s.places
+	}
+}
+
+// closeOldest closes the oldest connection if it has had its time. It returns when to try again.
+func (s *unroutedConns) closeOldest() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if e := s.all.Front(); e != nil {
+		oldest := e.Value.(*unroutedConn)
+		if left := unroutedTime - time.Since(oldest.since); left > 0 {
+			return left
+		}
+		s.all.Remove(e)
+		oldest.Close()
+	}
+	return unroutedTime
+}
+
+// The server logs at most maxRejections failed TLS handshakes per rejectionPeriod, because anyone who reaches the port can cause them.
+const (
+	maxRejections   = 20
+	rejectionPeriod = 10 * time.Second
+)
+
+// logRejected logs a failed handshake with etcd's message. If the client only disconnected, as port scans do, the level is debug.
+func (s *Server) logRejected(remote net.Addr, state tls.ConnectionState, err error) {
+	ctx, level, missing := context.Background(), slog.LevelWarn, 0
+	if errors.Is(err, io.EOF) || errors.Is(err, context.Canceled) {
+		level = slog.LevelDebug
+	} else {
+		var ok bool
+		if missing, ok = s.rejected.Admit(time.Now(), maxRejections, rejectionPeriod); !ok {
+			return
+		}
+	}
+	attrs := []slog.Attr{slog.String("remote-addr", remote.String()), slog.String("server-name", state.ServerName)}
+	if len(state.PeerCertificates) > 0 {
+		cert := state.PeerCertificates[0]
+		ips := make([]string, 0, len(cert.IPAddresses))
+		for _, ip := range cert.IPAddresses {
+			ips = append(ips, ip.String())
+		}
+		attrs = append(attrs, slog.Any("ip-addresses", ips), slog.Any("dns-names", append([]string{}, cert.DNSNames...)))
+	}
+	attrs = append(attrs, slog.String("error", err.Error()))
+	if missing > 0 {
+		attrs = append(attrs, slog.Int("not-logged-before", missing))
+	}
+	s.o.Log.LogAttrs(ctx, level, "rejected connection on "+s.o.Name+" endpoint", attrs...)
+}

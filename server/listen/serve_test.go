@@ -339,7 +339,7 @@ func TestIdleGRPC(t *testing.T) {
 	io.WriteString(conn, http2.ClientPreface)
 	framer.WriteSettings()
 	// Wait for a SETTINGS ack, which shows that the gRPC server has the connection. A SETTINGS frame alone does not show that, because
-	// the protocol detection (sniff.go) sends an empty one first.
+	// the protocol detection (conn.go) sends an empty one first.
 	acks := 0
 	for acks < 1 {
 		frame, err := framer.ReadFrame()

@@ -1,15 +1,29 @@
 package listen
 
 import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
 var (
@@ -177,4 +191,205 @@ func (o *TLSOptions) admit(state tls.ConnectionState, revoked pemfile.Revoked) e
 		return o.Gate.Admit(state)
 	}
 	return nil
+}
+
+// Gate judges a listener's TLS connections beyond what its files say. Its methods must be safe for concurrent use.
+type Gate interface {
+	// Admit is called during a handshake, after the client's certificate has been verified. An error refuses the client.
+	Admit(tls.ConnectionState) error
+	// Watch is called after the handshake, and may refuse too. The gate may call hangUp at any later time, but not from within Watch.
+	// The server calls closed once, when the connection has ended.
+	Watch(state tls.ConnectionState, remote net.Addr, hangUp func()) (closed func(), _ error)
+	// Side returns a TLS configuration if the gate serves this connection itself, and otherwise nil.
+	Side(*tls.ClientHelloInfo) *tls.Config
+	// ServeSide gets such a connection after its handshake. It is closed afterwards, and never reaches gRPC or HTTP.
+	ServeSide(context.Context, *tls.Conn)
+}
+
+// errServedAside ends a connection that the gate has served.
+var errServedAside = errors.New("the gate has served the connection")
+
+// withSide returns the configuration for one handshake. It sets aside if the gate takes the connection.
+func (t *TLS) withSide(aside *bool) *tls.Config {
+	config := t.ServerConfig()
+	if t.options.Gate == nil {
+		return config
+	}
+	usual := config.GetConfigForClient
+	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if side := t.options.Gate.Side(hello); side != nil {
+			*aside = true
+			return side, nil
+		}
+		return usual(hello)
+	}
+	return config
+}
+
+// checkRemote checks that a client connects from a host named in its certificate. The error texts match etcd's.
+// The check is skipped for non-TCP connections, and for certificates that name no host.
+func checkRemote(ctx context.Context, dns machine.Network, cert *x509.Certificate, remote net.Addr) error {
+	addr, ok := remote.(*net.TCPAddr)
+	if !ok || len(cert.IPAddresses) == 0 && len(cert.DNSNames) == 0 {
+		return nil
+	}
+	host := addr.IP.String()
+	if slices.ContainsFunc(cert.IPAddresses, addr.IP.Equal) {
+		return nil
+	}
+	if len(cert.DNSNames) == 0 {
+		return cert.VerifyHostname(host)
+	}
+	ok, err := comesFrom(ctx, dns, host, cert.DNSNames)
+	switch {
+	case ok:
+		return nil
+	case err != nil:
+		return fmt.Errorf("tls: %q does not match any of DNSNames %q (%w)", host, cert.DNSNames, err)
+	}
+	return fmt.Errorf("tls: %q does not match any of DNSNames %q", host, cert.DNSNames)
+}
+
+// comesFrom reports whether the given IP address belongs to one of the DNS names. It tries a reverse lookup, then forward lookups. If
+// nothing matches, err is the resolver's last error.
+func comesFrom(ctx context.Context, dns machine.Network, host string, names []string) (ok bool, err error) {
+	found, err := dns.LookupAddr(ctx, host)
+	for _, name := range found {
+		name = strings.TrimSuffix(name, ".")
+		for _, allowed := range names {
+			suffix, wildcard := strings.CutPrefix(allowed, "*")
+			if name == allowed || wildcard && strings.HasSuffix(name, suffix) {
+				return true, nil
+			}
+		}
+	}
+	for _, name := range names {
+		if strings.HasPrefix(name, "*.") {
+			continue
+		}
+		addrs, failed := dns.LookupHost(ctx, name)
+		if slices.Contains(addrs, host) {
+			return true, nil
+		}
+		if failed != nil {
+			err = failed
+		}
+	}
+	return false, err
+}
+
+// ClientTLS is the TLS configuration for dialing other members. It is safe for concurrent use.
+type ClientTLS struct{ files *reloader }
+
+// LoadClientTLS reads the files. The result reloads them when they change, and keeps the last good configuration if that fails.
+//
+// CertFile and KeyFile are the optional client certificate. The server's certificate is checked against TrustedCAFile, the
+// revocation list and the allowed names. An empty TrustedCAFile means the system's CAs.
+// If unverified is true, the server's certificate chain and host name are not verified. Self-signed certificates require that.
+func LoadClientTLS(o TLSOptions, unverified bool) (*ClientTLS, error) {
+	if (o.CertFile == "") != (o.KeyFile == "") {
+		return nil, fmt.Errorf("%w[key: %v, cert: %v]", ErrNoKeyPair, o.KeyFile, o.CertFile)
+	}
+	if err := o.checkAllowed(); err != nil {
+		return nil, err
+	}
+	files, err := newReloader(o, func(files tlsFiles) (*tls.Config, error) { return o.clientConfig(files, unverified) })
+	if err != nil {
+		return nil, err
+	}
+	return &ClientTLS{files}, nil
+}
+
+// Config reloads changed files, and returns the last good configuration. The pointer changes only when the files in use do.
+func (t *ClientTLS) Config() *tls.Config { return t.files.current() }
+
+// Check is like TLS.Check.
+func (t *ClientTLS) Check() error {
+	if t == nil {
+		return nil
+	}
+	return t.files.check()
+}
+
+// Flaw returns why the certificate in use seems unfit for its Purpose, or nil. It can explain a refusal, but does not predict one.
+func (t *ClientTLS) Flaw() error {
+	t.files.mu.Lock()
+	defer t.files.mu.Unlock()
+	return t.files.options.flawIn(t.files.used)
+}
+
+func (o TLSOptions) clientConfig(files tlsFiles, unverified bool) (*tls.Config, error) {
+	config := o.baseConfig()
+	config.InsecureSkipVerify = unverified
+	config.ServerName = o.ServerName
+	if o.CertFile != "" {
+		pair, err := o.keyPair(files)
+		if err != nil {
+			return nil, err
+		}
+		// Use a callback, so that the certificate is always sent. Go sends config.Certificates only if the server lists their CA.
+		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil }
+	}
+	var err error
+	if config.RootCAs, err = files.authorities(x509.ExtKeyUsageServerAuth); err != nil {
+		return nil, err
+	}
+	return config, o.setPeerCheck(config, files)
+}
+
+// KeyPair names a certificate and its key.
+type KeyPair struct{ CertFile, KeyFile string }
+
+// SelfSigned returns a self-signed certificate for the hosts of urls, stored in dir. It reuses an unexpired certificate.
+func SelfSigned(dir string, urls []url.URL, years uint) (KeyPair, error) {
+	pair := KeyPair{CertFile: filepath.Join(dir, "cert.pem"), KeyFile: filepath.Join(dir, "key.pem")}
+	if found, err := tls.LoadX509KeyPair(pair.CertFile, pair.KeyFile); err == nil && time.Now().Before(found.Leaf.NotAfter) {
+		return pair, nil
+	}
+	if err := syncdir.MkdirAll(dir); err != nil {
+		return KeyPair{}, err
+	}
+	cert, key, err := selfSigned(urls, years, time.Now())
+	if err != nil {
+		return KeyPair{}, fmt.Errorf("make a certificate: %w", err)
+	}
+	if err := writePEM(pair.KeyFile, "EC PRIVATE KEY", key); err != nil {
+		return KeyPair{}, err
+	}
+	return pair, writePEM(pair.CertFile, "CERTIFICATE", cert)
+}
+
+func selfSigned(urls []url.URL, years uint, now time.Time) (cert, key []byte, err error) {
+	template := &x509.Certificate{
+		Subject:               pkix.Name{Organization: []string{"keelson"}},
+		NotBefore:             now,
+		NotAfter:              now.Add(time.Duration(years) * 365 * 24 * time.Hour),
+		KeyUsage:              x509.KeyUsageKeyEncipherment | x509.KeyUsageDigitalSignature | x509.KeyUsageCRLSign,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+		BasicConstraintsValid: true,
+		IsCA:                  true,
+	}
+	if walltime.Unset(now.UnixMilli()) { // the certificate would expire when the clock is set
+		template.NotAfter = time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC) // no expiry, by RFC 5280
+	}
+	for _, u := range urls {
+		if ip := net.ParseIP(u.Hostname()); ip != nil {
+			template.IPAddresses = append(template.IPAddresses, ip)
+		} else if u.Hostname() != "" {
+			template.DNSNames = append(template.DNSNames, u.Hostname())
+		}
+	}
+	private, err := ecdsa.GenerateKey(elliptic.P521(), rand.Reader)
+	if err != nil {
+		return nil, nil, err
+	}
+	if cert, err = x509.CreateCertificate(rand.Reader, template, template, &private.PublicKey, private); err != nil {
+		return nil, nil, err
+	}
+	key, err = x509.MarshalECPrivateKey(private)
+	return cert, key, err
+}
+
+func writePEM(path, kind string, der []byte) error {
+	return os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600)
 }

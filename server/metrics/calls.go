@@ -3,6 +3,7 @@ package metrics
 import (
 	"errors"
 	"maps"
+	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,8 +13,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // method holds the counters of one gRPC method.
@@ -298,4 +302,166 @@ func (s *counted) SendMsg(msg any) error {
 		s.renewed.Add(1)
 	}
 	return nil
+}
+
+// operation returns etcd's operation name for a request that the commit loop applies, or "" if the apply histograms omit its type.
+func operation(request any) string {
+	switch request.(type) {
+	case *pb.PutRequest:
+		return "Put"
+	case *pb.TxnRequest:
+		return "Txn"
+	case *pb.DeleteRangeRequest:
+		return "DeleteRange"
+	case *pb.CompactionRequest:
+		return "Compaction"
+	case *pb.LeaseGrantRequest:
+		return "LeaseGrant"
+	case *pb.LeaseRevokeRequest, *mvcc.Expire:
+		return "LeaseRevoke"
+	case *mvcc.Checkpoint:
+		return "LeaseCheckpoint"
+	case *pb.AlarmRequest:
+		return "Alarm"
+	case *mvcc.PublishMember, *mvcc.Member:
+		return "ClusterMemberAttrSet"
+	case *pb.AuthUserAddRequest:
+		return "AuthUserAdd"
+	case *pb.AuthUserDeleteRequest:
+		return "AuthUserDelete"
+	case *pb.AuthUserChangePasswordRequest:
+		return "AuthUserChangePassword"
+	case *pb.AuthUserGrantRoleRequest:
+		return "AuthUserGrantRole"
+	case *pb.AuthUserRevokeRoleRequest:
+		return "AuthUserRevokeRole"
+	case *pb.AuthRoleAddRequest:
+		return "AuthRoleAdd"
+	case *pb.AuthRoleDeleteRequest:
+		return "AuthRoleDelete"
+	case *pb.AuthRoleGrantPermissionRequest:
+		return "AuthRoleGrantPermission"
+	case *pb.AuthRoleRevokePermissionRequest:
+		return "AuthRoleRevokePermission"
+	}
+	return ""
+}
+
+// outcomes holds separate latency histograms for successes and failures.
+type outcomes struct{ succeeded, failed *histogram }
+
+// newOutcomes returns empty histograms with the buckets that etcd uses for its apply and range duration metrics.
+func newOutcomes() *outcomes {
+	return &outcomes{newSeconds(100*time.Microsecond, 20), newSeconds(100*time.Microsecond, 20)}
+}
+
+func (o *outcomes) observe(err error, took time.Duration) {
+	if err == nil {
+		o.succeeded.observe(int64(took))
+	} else {
+		o.failed.observe(int64(took))
+	}
+}
+
+// applies holds the latency histograms, by operation name. The map never changes.
+type applies map[string]*outcomes
+
+func newApplies() applies {
+	a := applies{}
+	for _, name := range []string{
+		"Put", "Txn", "DeleteRange", "Compaction", "LeaseGrant", "LeaseRevoke", "LeaseCheckpoint", "Alarm", "ClusterMemberAttrSet",
+		"AuthUserAdd", "AuthUserDelete", "AuthUserChangePassword", "AuthUserGrantRole", "AuthUserRevokeRole",
+		"AuthRoleAdd", "AuthRoleDelete", "AuthRoleGrantPermission", "AuthRoleRevokePermission",
+	} {
+		a[name] = newOutcomes()
+	}
+	return a
+}
+
+// Applied records the time to evaluate and publish a batch. Every request waits for the whole batch, so each is recorded with that time.
+func (m *Metrics) Applied(requests []any, results []mvcc.Result, took time.Duration) {
+	for i, r := range requests {
+		o := m.applies[operation(r)]
+		if o == nil {
+			continue
+		}
+		err := results[i].Err
+		if errors.Is(err, mvcc.ErrCompacted) {
+			err = nil // etcd counts this as a success
+		}
+		o.observe(err, took)
+	}
+}
+
+// addTo adds the apply histograms to f. As in etcd, empty histograms are omitted.
+func (a applies) addTo(f *set) {
+	f.add("etcd_server_apply_duration_seconds", "The time to evaluate and publish a request's batch, without the write to the log. In a cluster only the leader records it.", []string{"version", "op", "success"}, func(e emitter) {
+		for name, o := range a {
+			e.observed(o.succeeded, "v3", name, "true")
+			e.observed(o.failed, "v3", name, "false")
+		}
+	})
+}
+
+// sends holds histograms of the time to send a watch response. That time includes encoding the events.
+type sends struct{ events, each, answers, progress *histogram }
+
+func newSends() sends {
+	h := func() *histogram { return newSeconds(time.Millisecond, 14) }
+	return sends{h(), h(), h(), h()}
+}
+
+// EventsSent records the time to send a watch response with events.
+// AnswerSent does the same for a create or cancel reply, and ProgressSent for a progress notification.
+func (m *Metrics) EventsSent(events int, took time.Duration) {
+	m.sends.events.observe(int64(took))
+	m.sends.each.observe(int64(took) / int64(events))
+}
+func (m *Metrics) AnswerSent(took time.Duration)   { m.sends.answers.observe(int64(took)) }
+func (m *Metrics) ProgressSent(took time.Duration) { m.sends.progress.observe(int64(took)) }
+
+func (s *sends) addTo(f *set) {
+	f.histogram("etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds", "The total duration in seconds of running through the send loop watch stream response all events.", s.events)
+	f.histogram("etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds", "The average duration in seconds of running through the send loop watch stream response, per event.", s.each)
+	f.histogram("etcd_debugging_server_watch_send_loop_control_stream_duration_seconds", "The total duration in seconds of running through the send loop control stream response.", s.answers)
+	f.histogram("etcd_debugging_server_watch_send_loop_progress_duration_seconds", "The total duration in seconds of running through the progress loop control stream response.", s.progress)
+}
+
+// Credentials wraps c to count the bytes of every accepted connection.
+func (m *Metrics) Credentials(c credentials.TransportCredentials) credentials.TransportCredentials {
+	return countingCredentials{TransportCredentials: c, m: m}
+}
+
+type countingCredentials struct {
+	credentials.TransportCredentials
+	m *Metrics
+}
+
+func (c countingCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	conn, auth, err := c.TransportCredentials.ServerHandshake(raw)
+	if err != nil {
+		return conn, auth, err
+	}
+	return &countingConn{Conn: conn, received: &c.m.received, sent: &c.m.sent}, auth, nil
+}
+
+func (c countingCredentials) Clone() credentials.TransportCredentials {
+	return countingCredentials{TransportCredentials: c.TransportCredentials.Clone(), m: c.m}
+}
+
+type countingConn struct {
+	net.Conn
+	received, sent *atomic.Uint64
+}
+
+func (c *countingConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.received.Add(uint64(n))
+	return n, err
+}
+
+func (c *countingConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	c.sent.Add(uint64(n))
+	return n, err
 }

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"sync/atomic"
 	"syscall"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -268,4 +270,104 @@ func filesUsed() float64 {
 		return 0
 	}
 	return float64(len(names) - 1) // do not count the descriptor that this function has opened
+}
+
+// addAnswers adds the metrics of the budget for answers. They are all 0 if b is nil.
+func addAnswers(f *set, b *budget.Budget) {
+	f.gauge("keelson_answer_budget_bytes", "The memory budget for large responses (--answer-budget-bytes). 0 if there is no limit.", func() float64 { return float64(b.Stats().Bytes) })
+	f.gauge("keelson_answer_budget_used_bytes", "The part of the memory budget that large responses use while they are built and sent.", func() float64 { return float64(b.Stats().Used) })
+	f.gauge("keelson_answer_budget_waiting_requests", "The number of requests that are waiting because the memory budget for large responses is used up.", func() float64 { return float64(b.Stats().Waiting) })
+	f.counter("keelson_answer_budget_waits_total", "The total number of requests that had to wait because the memory budget for large responses was used up.", func() float64 { return float64(b.Stats().Waits) })
+	f.counter("keelson_answer_budget_cutoffs_total", "The total number of clients that were disconnected because they did not read a large response.", func() float64 { return float64(b.Stats().CutOffs) })
+}
+
+// addDamage adds the metrics of damaged entries and of the patrol. They are all 0 if stats is nil.
+func addDamage(f *set, stats func() damage.Stats) {
+	if stats == nil {
+		stats = func() damage.Stats { return damage.Stats{} }
+	}
+	f.gauge("keelson_damaged_entries", "The number of entries in the store's log of changes that this server knows to be damaged. The server's log messages identify them.", func() float64 { return float64(stats().Damaged) })
+	f.counter("keelson_damaged_entries_found_total", "The total number of damaged entries that this server has found and could not repair immediately.", func() float64 { return float64(stats().Found) })
+	f.counter("keelson_damaged_entries_healed_total", "The total number of damaged entries that this server has replaced with intact copies from other members or a backup.", func() float64 { return float64(stats().Healed) })
+	f.gauge("keelson_unchecked_position", "The log position up to which entries may lack checksums, because an older Keelson wrote them. 0 once all entries have checksums.", func() float64 { return float64(stats().Unchecked) })
+	f.gauge("keelson_patrol_interval_seconds", "The time between two rounds of the patrol, the background scan that checks the stored data for corruption (--patrol-interval). 0 if the patrol is off.", func() float64 { return stats().Interval.Seconds() })
+	f.gauge("keelson_patrol_last_round_timestamp_seconds", "The Unix time at which the patrol, the background scan for corruption, last finished reading the whole log. 0 until the first round after a start has finished.", func() float64 { return float64(stats().LastRound) })
+}
+
+// addSize adds the metrics of a cluster whose members manage themselves. They are absent while the log has no wanted size.
+func addSize(f *set, index func() *mvcc.Index) {
+	gauge := func(name, help string, value func(*mvcc.Index) int) {
+		f.add(name, help, nil, func(e emitter) {
+			if ix := index(); ix.WantedSize().Members > 0 {
+				e.value(prometheus.GaugeValue, float64(value(ix)))
+			}
+		})
+	}
+	gauge("keelson_cluster_wanted_members", "The number of voting members that the cluster should have, as set by 'keelson member resize'. In a cluster created by 'keelson init', Keelson adjusts the number when machines join or are removed.", func(ix *mvcc.Index) int {
+		return ix.WantedSize().Members
+	})
+	gauge("keelson_cluster_voters", "The number of voting members, whether they are up or down.", func(ix *mvcc.Index) (n int) {
+		for _, m := range ix.Members() {
+			if !m.IsLearner {
+				n++
+			}
+		}
+		return n
+	})
+}
+
+// disk holds the metrics of the Raft log and of database copies.
+type disk struct {
+	bytes  atomic.Uint64 // written to the Raft log
+	writes *histogram
+	marks  *histogram
+	copies *histogram
+}
+
+func newDisk() disk {
+	return disk{
+		writes: newSeconds(time.Millisecond, 14), marks: newSeconds(time.Millisecond, 14), copies: newSeconds(100*time.Millisecond, 10),
+	}
+}
+
+// Written records a write to the Raft log. took excludes the sync.
+func (m *Metrics) Written(bytes int, took time.Duration) {
+	m.disk.bytes.Add(uint64(bytes))
+	m.disk.writes.observe(int64(took))
+}
+
+// Marked records the time to write a snapshot marker to the Raft log.
+func (m *Metrics) Marked(took time.Duration) { m.disk.marks.observe(int64(took)) }
+
+// Copied records the time to fetch another member's database and store it on disk.
+func (m *Metrics) Copied(took time.Duration) { m.disk.copies.observe(int64(took)) }
+
+func (d *disk) addTo(f *set, s Sources) {
+	if s.Journaled != nil {
+		f.gauge("etcd_disk_wal_write_bytes_total", "Total number of bytes written to the Raft log.", func() float64 {
+			return float64(s.Journaled() + d.bytes.Load())
+		})
+	}
+	f.add("etcd_disk_wal_write_duration_seconds", "The latency distribution of writes to the Raft log.", nil, func(e emitter) {
+		e.observed(d.writes)
+	})
+	f.histogram("etcd_debugging_snap_save_total_duration_seconds", "The time to record in the Raft log which entries the database has saved.", d.marks)
+	f.histogram("etcd_snap_db_save_total_duration_seconds", "The time to fetch a copy of another member's database and write it to disk.", d.copies)
+	if s.Reading != nil {
+		f.gauge("etcd_mvcc_db_open_read_transactions", "The number of currently open read transactions", func() float64 { return float64(s.Reading()) })
+	}
+}
+
+// Feature is an etcd feature gate that has an effect in Keelson.
+type Feature struct {
+	Name, Stage string
+	Enabled     bool
+}
+
+func addFeatures(f *set, features []Feature) {
+	f.add("etcd_server_feature_enabled", "Whether a feature of this server is enabled. 1 is enabled, 0 is not.", []string{"name", "stage"}, func(e emitter) {
+		for _, feature := range features {
+			e.value(prometheus.GaugeValue, oneIf(feature.Enabled), feature.Name, feature.Stage)
+		}
+	})
 }

@@ -1,9 +1,36 @@
+// Package metrics exports a server's metrics under etcd's names, so etcd's dashboards and alerts work.
+// testdata/etcd.txt lists every etcd metric, with a reason for each omitted one.
+//
+// A call is counted on the member that the client contacted. For a forwarded call, the leader counts only the effects,
+// such as a learner promotion.
+//
+// # Cost
+//
+// Counting a request takes a few atomic additions and two map lookups (method and client version). No label is formatted.
+// A lock is taken only for a learner promotion, or for a client version that has no label of its own.
+// The commit loop adds one lookup and two additions per request (see Applied).
+// Figures from the store, the watch hub and the log are read only at scrape time.
+//
+// Network bytes are counted at each read or write of a connection, for both clients and members (server/peer).
+// Under load that is cheaper than counting per message. Unlike etcd's figures, the counts include HTTP/2 framing.
+//
+// # Labels
+//
+// Label values come from closed sets: the services' methods, gRPC's codes, at most 16 client versions and at most 64 member IDs.
+// Client versions beyond the limit of 16 are counted under the label value "unknown".
+//
+// # Concurrency
+//
+// Register must be called only once. All other methods may be called concurrently.
 package metrics
 
 import (
 	"context"
+	"math/bits"
 	"sync/atomic"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/keelson-io/keelson/compact"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -161,4 +188,131 @@ func (p pruned) Prune(ctx context.Context, rest func(context.Context) error) (in
 		p.m.lastScrub.Store(time.Now().Unix())
 	}
 	return n, err
+}
+
+// set is a collector that reads its values at scrape time.
+type set struct{ families []family }
+
+type family struct {
+	desc *prometheus.Desc
+	emit func(emitter)
+}
+
+// emitter sends the samples of one metric family.
+type emitter struct {
+	desc *prometheus.Desc
+	out  chan<- prometheus.Metric
+}
+
+// Describe implements prometheus.Collector.
+func (s *set) Describe(out chan<- *prometheus.Desc) {
+	for _, f := range s.families {
+		out <- f.desc
+	}
+}
+
+// Collect implements prometheus.Collector.
+func (s *set) Collect(out chan<- prometheus.Metric) {
+	for _, f := range s.families {
+		f.emit(emitter{desc: f.desc, out: out})
+	}
+}
+
+func (s *set) add(name, help string, labels []string, emit func(emitter)) {
+	s.families = append(s.families, family{desc: prometheus.NewDesc(name, help, labels, nil), emit: emit})
+}
+
+func (s *set) gauge(name, help string, value func() float64) {
+	s.add(name, help, nil, func(e emitter) { e.value(prometheus.GaugeValue, value()) })
+}
+
+func (s *set) counter(name, help string, value func() float64) {
+	s.add(name, help, nil, func(e emitter) { e.value(prometheus.CounterValue, value()) })
+}
+
+func (s *set) histogram(name, help string, h *histogram) {
+	s.add(name, help, nil, func(e emitter) { e.histogram(h) })
+}
+
+// label adds an info gauge: its value is 1, and its label carries the information.
+func (s *set) label(name, help, label, value string) {
+	s.add(name, help, []string{label}, func(e emitter) { e.value(prometheus.GaugeValue, 1, value) })
+}
+
+func (e emitter) value(t prometheus.ValueType, v float64, labels ...string) {
+	e.out <- prometheus.MustNewConstMetric(e.desc, t, v, labels...)
+}
+
+func (e emitter) histogram(h *histogram, labels ...string) {
+	r := h.read()
+	e.out <- prometheus.MustNewConstHistogram(e.desc, r.count, r.sum, r.buckets, labels...)
+}
+
+// observed emits h unless it is empty.
+func (e emitter) observed(h *histogram, labels ...string) {
+	if r := h.read(); r.count > 0 {
+		e.out <- prometheus.MustNewConstHistogram(e.desc, r.count, r.sum, r.buckets, labels...)
+	}
+}
+
+func count(n *atomic.Uint64) func() float64 { return func() float64 { return float64(n.Load()) } }
+
+func boolValue(is func() bool) func() float64 { return func() float64 { return oneIf(is()) } }
+
+func oneIf(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// histogram has exponential buckets, as in etcd: each bound is twice the previous one. Recording a value takes two atomic additions.
+type histogram struct {
+	first  int64   // the upper bound of the first bucket
+	unit   float64 // divisor that converts a recorded value to the exported unit
+	counts []atomic.Uint64
+	sum    atomic.Int64
+}
+
+// newSeconds makes a histogram of durations that is shown in seconds.
+func newSeconds(first time.Duration, buckets int) *histogram {
+	return newHistogram(int64(first), float64(time.Second), buckets)
+}
+
+// newMilliseconds makes a histogram of durations that is shown in milliseconds.
+func newMilliseconds(first time.Duration, buckets int) *histogram {
+	return newHistogram(int64(first), float64(time.Millisecond), buckets)
+}
+
+func newHistogram(first int64, unit float64, buckets int) *histogram {
+	return &histogram{first: first, unit: unit, counts: make([]atomic.Uint64, buckets+1)}
+}
+
+func (h *histogram) observe(v int64) {
+	i := 0
+	if v > 0 {
+		i = min(bits.Len64(uint64((v-1)/h.first)), len(h.counts)-1)
+	}
+	h.counts[i].Add(1)
+	h.sum.Add(v)
+}
+
+// reading is a snapshot of a histogram with cumulative buckets, as Prometheus expects.
+type reading struct {
+	count   uint64
+	sum     float64
+	buckets map[float64]uint64
+}
+
+func (h *histogram) read() reading {
+	r := reading{sum: float64(h.sum.Load()) / h.unit, buckets: make(map[float64]uint64, len(h.counts))}
+	bound := float64(h.first) / h.unit
+	for i := range h.counts {
+		r.count += h.counts[i].Load()
+		if i < len(h.counts)-1 {
+			r.buckets[bound] = r.count
+			bound *= 2
+		}
+	}
+	return r
 }

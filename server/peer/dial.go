@@ -10,16 +10,19 @@ import (
 	"net"
 	"net/netip"
 	"net/url"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/attributes"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/resolver"
 	"google.golang.org/grpc/resolver/manual"
 
@@ -213,4 +216,126 @@ func (o dialOptions) dial(addresses []resolver.Address, more ...grpc.DialOption)
 		grpc.WithWriteBufferSize(bufferSize),
 	}, more...)
 	return grpc.NewClient(fixed.Scheme()+":///member", all...)
+}
+
+// membersTimeout limits the request to one URL.
+const membersTimeout = 3 * time.Second
+
+// ClusterView is one member's view of its cluster.
+type ClusterView struct {
+	// Cluster is the cluster's ID. Origin identifies the log that the cluster started with, such as a restored snapshot.
+	// Origin is 0 if the cluster started empty.
+	Cluster, Origin uint64
+	Members         []*pb.Member
+}
+
+// Dialing says how to connect to members.
+type Dialing struct {
+	// TLS returns the configuration for https and unixs URLs. It is called at each handshake. Optional.
+	TLS func() *tls.Config
+	// LocalAddr is the source address, which members check against the client certificate. If zero, the system chooses.
+	LocalAddr netip.Addr
+	// Machine replaces the system's network. Only tests set it.
+	Machine machine.Machine
+}
+
+// Members returns the ID and members of an existing cluster, from the first URL that answers. The answer may be out of date.
+func (d Dialing) Members(ctx context.Context, urls []string) (*ClusterView, error) {
+	errs := []error{errors.New("no peer URL of the cluster has answered")}
+	for _, text := range urls {
+		var header metadata.MD
+		resp, err := d.MembersAt(ctx, text, grpc.Header(&header))
+		if err == nil {
+			k := &ClusterView{Cluster: resp.GetHeader().GetClusterId(), Members: resp.GetMembers()}
+			if k.Origin, err = readOptional(keyOrigin, header.Get(keyOrigin)); err == nil {
+				return k, nil
+			}
+		}
+		errs = append(errs, fmt.Errorf("%s: %w", text, err))
+		if ctx.Err() != nil {
+			break
+		}
+	}
+	return nil, errors.Join(errs...)
+}
+
+// MembersAt requests the member list from one peer URL. The response header identifies the member that answered.
+func (d Dialing) MembersAt(ctx context.Context, text string, opts ...grpc.CallOption) (*pb.MemberListResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
+	defer cancel()
+	conn, err := d.Dial(text)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	return pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{}, opts...)
+}
+
+// Dial returns a connection to a peer port, without the identity of a member. It connects at the first call. The caller must close it.
+func (d Dialing) Dial(urls ...string) (*grpc.ClientConn, error) {
+	addresses, err := parseURLs(urls)
+	if err != nil {
+		return nil, err
+	}
+	return dialOptions{machine: d.Machine, tls: d.TLS, local: d.LocalAddr, timeout: membersTimeout}.dial(addresses)
+}
+
+// Connect opens a connection to a peer URL as a member would, up to the end of the TLS handshake. The caller must close it.
+// With TLS 1.3, only the first read shows whether the other side has accepted this member's certificate.
+func (d Dialing) Connect(ctx context.Context, url string) (net.Conn, error) {
+	address, err := parseURL(url)
+	if err != nil {
+		return nil, err
+	}
+	var config *tls.Config
+	if secure, _ := address.Attributes.Value(secureKey{}).(bool); secure {
+		if d.TLS != nil {
+			config = d.TLS().Clone()
+		}
+		if config == nil {
+			return nil, errNoTLS
+		}
+	}
+	o := dialOptions{machine: d.Machine, local: d.LocalAddr, timeout: defaultDialTimeout}
+	raw, err := o.dialer()(ctx, address.Addr)
+	if err != nil || config == nil {
+		return raw, err
+	}
+	config.ServerName = cmp.Or(config.ServerName, address.ServerName)
+	config.NextProtos = []string{"h2"}
+	conn := tls.Client(o.certified(ctx, raw, config), config)
+	if err := conn.HandshakeContext(ctx); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+// certified returns a connection whose source address is listed in this member's certificate. If the given connection has another source
+// address, the function dials again from a listed address. If that fails, it returns the given connection.
+//
+// A machine with several addresses may choose an unlisted source address, and the other member then refuses the connection.
+// etcd tolerates that, because two etcd members need a connection in only one direction. Keelson needs connections in both directions.
+func (o dialOptions) certified(ctx context.Context, raw net.Conn, config *tls.Config) net.Conn {
+	from, ok := raw.LocalAddr().(*net.TCPAddr)
+	if !ok || o.local.IsValid() || config.GetClientCertificate == nil {
+		return raw
+	}
+	cert, err := config.GetClientCertificate(&tls.CertificateRequestInfo{})
+	if err != nil || cert.Leaf == nil || slices.ContainsFunc(cert.Leaf.IPAddresses, from.IP.Equal) {
+		return raw
+	}
+	for _, ip := range cert.Leaf.IPAddresses {
+		otherFamily := (ip.To4() == nil) != (from.IP.To4() == nil)
+		if otherFamily || ip.IsLoopback() && !from.IP.IsLoopback() {
+			continue
+		}
+		// Try ip as the source address. The dial fails at once if this machine does not have that address.
+		d := net.Dialer{Timeout: o.timeout, LocalAddr: &net.TCPAddr{IP: ip}}
+		if conn, err := o.machine.Net().Dial(ctx, &d, "tcp", raw.RemoteAddr().String()); err == nil {
+			raw.Close()
+			return o.watch(conn)
+		}
+	}
+	return raw
 }

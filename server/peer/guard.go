@@ -1,10 +1,17 @@
 package peer
 
 import (
+	"cmp"
 	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
 	"log/slog"
+	"strconv"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -142,4 +149,200 @@ func (s *guarded) RecvMsg(m any) error {
 		}
 	}
 	return s.guard.checkMember(s.from)
+}
+
+// The metadata keys of a call. IDs are in hex.
+const (
+	keyCluster   = "keelson-cluster-id"
+	keyFrom      = "keelson-from"
+	keyTo        = "keelson-to"
+	keyOrigin    = "keelson-origin"    // left out if it is 0
+	keyNoEntries = "keelson-unbegun"   // present if the caller has never had a Raft entry
+	keyPublished = "keelson-published" // NetworkOptions.Published, left out if it is 0
+)
+
+// caller is the metadata of a call between members.
+type caller struct {
+	cluster, from, to uint64
+	origin            uint64
+	noEntries         bool
+	published         uint64
+}
+
+func hex(id uint64) string { return strconv.FormatUint(id, 16) }
+
+// attach adds the metadata to ctx. It overwrites existing values, which may come from the client of a forwarded request.
+func (c caller) attach(ctx context.Context) context.Context {
+	md, _ := metadata.FromOutgoingContext(ctx) // a copy
+	if md == nil {
+		md = metadata.MD{}
+	}
+	md.Set(keyVersion, release.Version())
+	md.Set(keyCluster, hex(c.cluster))
+	md.Set(keyFrom, hex(c.from))
+	md.Set(keyTo, hex(c.to))
+	md.Delete(keyOrigin)
+	md.Delete(keyNoEntries)
+	md.Delete(keyPublished)
+	if c.noEntries {
+		md.Set(keyNoEntries, "1")
+	}
+	if c.published != 0 {
+		md.Set(keyPublished, hex(c.published))
+	}
+	if c.origin != 0 {
+		md.Set(keyOrigin, hex(c.origin))
+	}
+	return metadata.NewOutgoingContext(ctx, md)
+}
+
+// readCaller parses the metadata of an incoming call. It returns false if the call has no IDs.
+func readCaller(ctx context.Context) (caller, bool, error) {
+	var c caller
+	missing := 0
+	for key, id := range map[string]*uint64{keyCluster: &c.cluster, keyFrom: &c.from, keyTo: &c.to} {
+		values := metadata.ValueFromIncomingContext(ctx, key)
+		if len(values) == 0 {
+			missing++
+			continue
+		}
+		var err error
+		if *id, err = strconv.ParseUint(values[0], 16, 64); err != nil || len(values) > 1 {
+			return c, true, status.Errorf(codes.InvalidArgument, "%s is not one id in hex: %q", key, values)
+		}
+	}
+	switch missing {
+	case 0:
+		var originErr, publishedErr error
+		c.noEntries = len(metadata.ValueFromIncomingContext(ctx, keyNoEntries)) > 0
+		c.origin, originErr = readOptional(keyOrigin, metadata.ValueFromIncomingContext(ctx, keyOrigin))
+		c.published, publishedErr = readOptional(keyPublished, metadata.ValueFromIncomingContext(ctx, keyPublished))
+		return c, true, cmp.Or(originErr, publishedErr)
+	case 3:
+		return c, false, nil
+	}
+	return c, true, status.Errorf(codes.InvalidArgument, "a call between members needs %s, %s and %s", keyCluster, keyFrom, keyTo)
+}
+
+// CallerWithData returns the cluster ID of the member that makes a call. It returns false for an anonymous call, and for that of a
+// founder that has no data yet. It needs no Guard.
+func CallerWithData(ctx context.Context) (cluster uint64, ok bool) {
+	c, identified, err := readCaller(ctx)
+	isEmpty := c.noEntries && c.origin == 0
+	return c.cluster, identified && err == nil && !isEmpty
+}
+
+// readOptional parses the values of a key that is left out if it is 0.
+func readOptional(key string, values []string) (n uint64, err error) {
+	if len(values) == 0 {
+		return 0, nil
+	}
+	if n, err = strconv.ParseUint(values[0], 16, 64); err != nil || len(values) > 1 {
+		return 0, status.Errorf(codes.InvalidArgument, "%s is not one number in hex: %q", key, values)
+	}
+	return n, nil
+}
+
+type callerKey struct{}
+
+// From returns the ID of the calling member, as read by the Guard. It returns 0 for an anonymous call.
+func From(ctx context.Context) uint64 {
+	c, _ := ctx.Value(callerKey{}).(caller)
+	return c.from
+}
+
+var (
+	// ErrRemoved means that the peer considers this member removed from the cluster.
+	ErrRemoved = errors.New("the member has been permanently removed from the cluster")
+	// ErrOtherCluster means that the address belongs to another cluster.
+	ErrOtherCluster = errors.New("the peer is of another cluster")
+	// ErrOtherMember means that the address belongs to another member.
+	ErrOtherMember = errors.New("the peer is another member")
+	// ErrOtherOrigin means that the peer and this member started from different logs.
+	ErrOtherOrigin = errors.New("the peer was restored from another snapshot than this member, or only one of the two was restored: restore the same file with the same binary and flags on all members")
+	// ErrLostData means that this member has lost its data. This member has no Raft entries, but the peer knows that it had some.
+	ErrLostData = errors.New("the peer knows this member as one that was there before")
+	// ErrUnknownPeer means that the Network has no URLs for the member.
+	ErrUnknownPeer = errors.New("no such peer")
+)
+
+// refusals maps a Guard's reason for refusing a call to the matching error.
+var refusals = map[peerpb.Refusal_Reason]error{
+	peerpb.Refusal_REMOVED: ErrRemoved,
+	peerpb.Refusal_CLUSTER: ErrOtherCluster,
+	peerpb.Refusal_MEMBER:  ErrOtherMember,
+	peerpb.Refusal_ORIGIN:  ErrOtherOrigin,
+	peerpb.Refusal_BEGUN:   ErrLostData,
+}
+
+// refuse makes the status of a refused call.
+func refuse(reason peerpb.Refusal_Reason, format string, args ...any) error {
+	s := status.Newf(codes.FailedPrecondition, format, args...)
+	if detailed, err := s.WithDetails(&peerpb.Refusal{Reason: reason}); err == nil {
+		s = detailed
+	}
+	return s.Err()
+}
+
+// refusedError is the gRPC status of a refused call. It unwraps to one of the errors above.
+type refusedError struct {
+	reason error
+	status *status.Status
+}
+
+func (e *refusedError) Error() string              { return fmt.Sprintf("%v: %s", e.reason, e.status.Message()) }
+func (e *refusedError) Unwrap() error              { return e.reason }
+func (e *refusedError) GRPCStatus() *status.Status { return e.status }
+
+// decodeRefusal converts a Guard's refusal to a refusedError. It returns other errors unchanged.
+func decodeRefusal(err error) error {
+	if status.Code(err) != codes.FailedPrecondition {
+		return err
+	}
+	s := status.Convert(err)
+	for _, detail := range s.Details() {
+		if r, ok := detail.(*peerpb.Refusal); ok && refusals[r.GetReason()] != nil {
+			return &refusedError{refusals[r.GetReason()], s}
+		}
+	}
+	return err
+}
+
+// A checksum keeps damaged bytes from passing for intact ones on another member. TCP's own checksum has only 16 bits.
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// entriesChecksum returns the CRC-32C of the entries in the messages, or nil if there are none. Members of all versions must compute
+// it alike. Each entry adds its term, index, type and length, as 8 little-endian bytes each, and then its data.
+func entriesChecksum(messages []*raftpb.Message) *uint32 {
+	var sum uint32
+	var head []byte
+	for _, m := range messages {
+		for _, e := range m.GetEntries() {
+			if head == nil {
+				head = make([]byte, 4*8) // crc32 moves it to the heap, which a heartbeat should not pay for
+			}
+			for i, number := range [...]uint64{e.GetTerm(), e.GetIndex(), uint64(e.GetType()), uint64(len(e.GetData()))} {
+				binary.LittleEndian.PutUint64(head[8*i:], number)
+			}
+			sum = crc32.Update(crc32.Update(sum, castagnoli, head), castagnoli, e.GetData())
+		}
+	}
+	if head == nil {
+		return nil
+	}
+	return new(sum)
+}
+
+// checkEntries returns an error if the entries in m fail its checksum. The error ends the stream, so the sender's Raft learns of
+// the loss and sends the entries again.
+func (g *Guard) checkEntries(ctx context.Context, m *peerpb.Message) error {
+	if sum := entriesChecksum(m.GetRaft()); sum == nil && m.Checksum == nil || sum != nil && *sum == m.GetChecksum() {
+		return nil
+	}
+	receiveFailed(ctx)
+	if g.o.Logger != nil && g.damaged.Due("") {
+		g.o.Logger.Warn("dropped Raft entries that were damaged on their way. If this repeats, check the network and the memory of both machines", "from", hex(From(ctx)))
+	}
+	return status.Error(codes.DataLoss, "Raft entries were damaged on their way")
 }

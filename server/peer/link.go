@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -245,4 +247,171 @@ func (l *link) streamAccepted() <-chan time.Time {
 		return time.After(lastBackoff)
 	}
 	return time.After(0)
+}
+
+const (
+	// The limits of a queue. An empty queue accepts a message of any size.
+	maxQueued      = 4096
+	maxQueuedBytes = 64 << 20
+	// The limits of one gRPC message.
+	maxBatch      = 64
+	maxBatchBytes = 1 << 20
+)
+
+// queue holds the outgoing messages of one stream. The queue never blocks, and drops messages when it is full.
+type queue struct {
+	wake    chan struct{}      // signaled after a push
+	dropped func(messages int) // counts dropped messages; must not block
+
+	mu           sync.Mutex
+	messages     []sized
+	bytes        int
+	refuses      bool // push drops all messages, because no stream is open or being opened
+	lossReported bool // a loss was reported, and nothing was sent since
+	hasSnapshot  bool // a MsgSnap was queued since the stream last broke
+}
+
+type sized struct {
+	message *raftpb.Message
+	size    int
+}
+
+func newQueue() *queue { return &queue{wake: make(chan struct{}, 1), dropped: func(int) {}} }
+
+// sizeOf estimates the size of m. The exact size costs too much to compute.
+func sizeOf(m *raftpb.Message) int {
+	size := 64 + len(m.GetContext()) + len(m.GetSnapshot().GetData())
+	for _, e := range m.GetEntries() {
+		size += 32 + len(e.GetData())
+	}
+	return size
+}
+
+// loss says what must be reported after messages were dropped.
+type loss struct{ unreachable, snapshot bool }
+
+// push queues or drops m.
+func (q *queue) push(m *raftpb.Message) loss {
+	s := sized{m, sizeOf(m)}
+	snapshot := m.GetType() == raftpb.MsgSnap
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	full := len(q.messages) >= maxQueued || len(q.messages) > 0 && q.bytes+s.size > maxQueuedBytes
+	if q.refuses || full {
+		q.dropped(1)
+		return loss{unreachable: q.firstLoss(), snapshot: snapshot}
+	}
+	q.messages = append(q.messages, s)
+	q.bytes += s.size
+	q.hasSnapshot = q.hasSnapshot || snapshot
+	wait.Nudge(q.wake)
+	return loss{}
+}
+
+// firstLoss records a loss, and reports whether it is the first since the last send. q.mu must be held.
+func (q *queue) firstLoss() bool {
+	first := !q.lossReported
+	q.lossReported = true
+	return first
+}
+
+// nextBatch dequeues the next messages and appends them to batch.
+func (q *queue) nextBatch(batch []*raftpb.Message) []*raftpb.Message {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	n, bytes := 0, 0
+	for n < len(q.messages) && n < maxBatch && (n == 0 || bytes+q.messages[n].size <= maxBatchBytes) {
+		batch = append(batch, q.messages[n].message)
+		bytes += q.messages[n].size
+		n++
+	}
+	q.messages = slices.Delete(q.messages, 0, n)
+	q.bytes -= bytes
+	return batch
+}
+
+// sent records a successful send, so that the next loss is reported again.
+func (q *queue) sent() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.lossReported = false
+}
+
+// drop empties the queue after the stream broke. The queue then refuses messages until queue.accept is called.
+func (q *queue) drop() loss {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.dropped(len(q.messages))
+	q.messages, q.bytes, q.refuses = nil, 0, true
+	l := loss{unreachable: q.firstLoss(), snapshot: q.hasSnapshot}
+	q.hasSnapshot = false
+	return l
+}
+
+func (q *queue) accept() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.refuses = false
+}
+
+// presence records whether a member answers on the control connection. The other two connections dial only while the member answers. So a
+// member that is down is probed by one connection instead of three.
+type presence struct {
+	mu      sync.Mutex
+	known   chan struct{} // closed once an attempt to connect has succeeded or failed
+	decided bool          // true while the channel presence.known is closed
+	away    error         // why the member does not answer; nil if it does
+}
+
+func newPresence() *presence { return &presence{known: make(chan struct{})} }
+
+// set records the result of an attempt to connect. It reports whether the member was down and is now back.
+func (p *presence) set(err error) (back bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	back = p.away != nil && err == nil
+	p.away = nil
+	if err != nil {
+		// Keep only the error's text. The other two connections return p.away as their dial error. If that error were a gRPC status,
+		// gRPC would fail even the calls that are meant to wait for a connection.
+		p.away = errors.New(reasonOf(err))
+	}
+	if !p.decided {
+		p.decided = true
+		close(p.known)
+	}
+	return back
+}
+
+// invalidate marks the member's state as unknown after the control connection breaks. The other connections then wait for presence.set.
+func (p *presence) invalidate() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.decided && p.away == nil {
+		p.decided, p.known = false, make(chan struct{})
+	}
+}
+
+// answers reports whether the member is known to answer.
+func (p *presence) answers() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.decided && p.away == nil
+}
+
+// wait returns nil if the member may be dialed. Otherwise it returns the reason why the member is unreachable.
+// It blocks only while the control link makes its first attempt to connect or reconnect.
+// After that attempt, calls to a member that is down fail at once.
+func (p *presence) wait(ctx context.Context) error {
+	p.mu.Lock()
+	known := p.known
+	p.mu.Unlock()
+	select {
+	case <-known:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.away
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -19,6 +20,7 @@ import (
 	"google.golang.org/grpc/resolver"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
@@ -333,4 +335,127 @@ func (n *Network) Close() {
 	n.mu.Unlock()
 	n.cancel()
 	n.running.Wait()
+}
+
+// unary returns an interceptor that adds the caller's metadata to each call, and passes errors through checkRefusal.
+func (n *Network) unary(who caller) grpc.UnaryClientInterceptor {
+	return func(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, next grpc.UnaryInvoker, opts ...grpc.CallOption) error {
+		return n.checkRefusal(who.to, next(n.withState(who).attach(ctx), method, req, reply, conn, opts...))
+	}
+}
+
+func (n *Network) stream(who caller) grpc.StreamClientInterceptor {
+	return func(ctx context.Context, desc *grpc.StreamDesc, conn *grpc.ClientConn, method string, next grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+		s, err := next(n.withState(who).attach(ctx), desc, conn, method, opts...)
+		if err != nil {
+			return nil, n.checkRefusal(who.to, err)
+		}
+		return &checkedStream{ClientStream: s, network: n, to: who.to}, nil
+	}
+}
+
+func (n *Network) withState(who caller) caller {
+	who.noEntries = n.o.AwaitsFirstEntry != nil && n.o.AwaitsFirstEntry()
+	if n.o.Published != nil {
+		who.published = n.o.Published()
+	}
+	return who
+}
+
+// checkRefusal converts a refusal by the other member's Guard to an error such as ErrRemoved.
+// For ErrRemoved and ErrLostData, checkRefusal also schedules the matching callback of NetworkOptions.
+func (n *Network) checkRefusal(to uint64, err error) error {
+	if err == nil {
+		return nil
+	}
+	err = decodeRefusal(err)
+	switch {
+	case errors.Is(err, ErrRemoved):
+		n.reports.add(eventRemoved, to)
+	case errors.Is(err, ErrLostData):
+		n.reports.add(eventLostData, to)
+	}
+	return err
+}
+
+// checkedStream passes receive errors through checkRefusal.
+type checkedStream struct {
+	grpc.ClientStream
+	network *Network
+	to      uint64
+}
+
+func (s *checkedStream) RecvMsg(m any) error {
+	return s.network.checkRefusal(s.to, s.ClientStream.RecvMsg(m))
+}
+
+// event is a reason to call one of the callbacks in NetworkOptions. Queued events are reported in the order of the constants below.
+type event int
+
+const (
+	eventUnreachable event = iota
+	eventSnapshotLost
+	eventRemoved
+	eventLostData
+	eventRefused
+	eventCount
+)
+
+// reports runs the callbacks of a Network on one goroutine. If the same event is queued several times, its callback runs once.
+type reports struct {
+	callbacks [eventCount]func(id uint64) // an element may be nil
+	wake      chan struct{}
+
+	mu     sync.Mutex
+	queued [eventCount]map[uint64]bool // the IDs of the members to report
+}
+
+func newReports(o *NetworkOptions) *reports {
+	return &reports{wake: make(chan struct{}, 1), callbacks: [eventCount]func(uint64){
+		eventUnreachable: o.Unreachable, eventSnapshotLost: o.SnapshotLost, eventRemoved: o.Removed, eventLostData: o.LostData,
+		eventRefused: o.Refused,
+	}}
+}
+
+// add queues an event about a member.
+func (r *reports) add(e event, id uint64) {
+	if r.callbacks[e] == nil {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.queued[e] == nil {
+		r.queued[e] = map[uint64]bool{}
+	}
+	r.queued[e][id] = true
+	wait.Nudge(r.wake)
+}
+
+func (r *reports) reportLoss(id uint64, l loss) {
+	if l.unreachable {
+		r.add(eventUnreachable, id)
+	}
+	if l.snapshot {
+		r.add(eventSnapshotLost, id)
+	}
+}
+
+// run calls the callbacks until ctx ends.
+func (r *reports) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.wake:
+		}
+		r.mu.Lock()
+		queued := r.queued
+		clear(r.queued[:])
+		r.mu.Unlock()
+		for e, ids := range queued {
+			for id := range ids {
+				r.callbacks[e](id)
+			}
+		}
+	}
 }

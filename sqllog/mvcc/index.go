@@ -1,6 +1,7 @@
 package mvcc
 
 import (
+	"errors"
 	"iter"
 	"slices"
 	"sort"
@@ -36,11 +37,11 @@ type Index struct {
 	rights *rightsCache
 	alarms []Alarm
 	quotas *quotaTable // nil if there are none
-	// markers are the entries that only raise the revision (marker.go), in ascending order.
+	// markers are the entries that only raise the revision (builder.go), in ascending order.
 	markers []marker
 	// freedMarkers are the older markers in garbage. The hash of an earlier compaction may still need them.
 	freedMarkers []marker
-	// bulks has the large entries without a key that are not superseded yet (bulk.go), in ascending order.
+	// bulks has the large entries without a key that are not superseded yet (builder.go), in ascending order.
 	bulks []bulk
 
 	// These two lists hold the current and the removed members (invariant I12), sorted by id.
@@ -323,3 +324,116 @@ func (ix *Index) Corrupt(member uint64) bool {
 
 // SameAlarms reports whether two indexes of one log have the same alarms raised.
 func (ix *Index) SameAlarms(other *Index) bool { return slices.Equal(ix.alarms, other.alarms) }
+
+// Range is the set of keys in [Start, End). An empty End means no upper bound.
+type Range struct {
+	Start, End string
+}
+
+// NewRange converts etcd's key and range_end to a Range. An empty range_end selects only the key. A range_end of one zero byte means no
+// upper bound.
+func NewRange(key, rangeEnd []byte) Range {
+	switch {
+	case len(rangeEnd) == 0:
+		end := string(key) + "\x00"
+		return Range{Start: end[:len(key)], End: end}
+	case len(rangeEnd) == 1 && rangeEnd[0] == 0:
+		return Range{Start: string(key)}
+	}
+	return Range{Start: string(key), End: string(rangeEnd)}
+}
+
+// Everything is the range of all keys.
+var Everything = Range{}
+
+func (r Range) beforeEnd(key string) bool { return r.End == "" || key < r.End }
+
+// Contains reports whether key is in the range.
+func (r Range) Contains(key string) bool { return key >= r.Start && r.beforeEnd(key) }
+
+// single reports whether the range can hold only one key.
+func (r Range) single() bool {
+	return len(r.End) == len(r.Start)+1 && r.End[len(r.Start)] == 0 && r.End[:len(r.Start)] == r.Start
+}
+
+// Version describes one version of a key, without its value. etcd calls this a revision of the key. A Version is immutable.
+type Version struct {
+	// Main is etcd's mod_revision. Sub numbers the changes within that revision, from 0.
+	Main int64
+	Sub  int32
+	// Size is the length of the value in bytes.
+	Size int32
+	// Create is etcd's create_revision: the revision of the put that created the key.
+	Create int64
+	// Count is etcd's version: 1 for the put that creates the key, 0 for a tombstone.
+	Count int64
+	// Lease is the id of the lease that the key is attached to, or 0.
+	Lease int64
+	// Position is the log position of the value.
+	Position int64
+}
+
+// Tombstone reports whether the key was deleted by this version.
+func (v *Version) Tombstone() bool { return v.Count == 0 }
+
+// Event is one change of a key. An Event must not be modified after it is published.
+type Event struct {
+	Key   string
+	Value []byte
+	Version
+	// Replaces is the previous version. It is nil if the key did not exist, or if that version is no longer known. It must not point
+	// into a list of older versions: the event would then keep the whole list in memory after a compaction.
+	Replaces *Version
+}
+
+// Prev returns the previous version, or the zero Version if Event.Replaces is nil.
+func (e *Event) Prev() Version {
+	if e.Replaces == nil {
+		return Version{}
+	}
+	return *e.Replaces
+}
+
+// These errors are the reasons for refusing a request. A table in the gRPC server maps them to etcd's errors. ErrTooCostly and
+// ErrAnswerTooLarge have no equivalent in etcd, so the table maps them to Keelson's own errors.
+var (
+	ErrCompacted       = errors.New("mvcc: required revision has been compacted")
+	ErrFutureRev       = errors.New("mvcc: required revision is a future revision")
+	ErrKeyNotFound     = errors.New("mvcc: key not found")
+	ErrDuplicateKey    = errors.New("mvcc: duplicate key given in txn request")
+	ErrLeaseNotFound   = errors.New("mvcc: requested lease not found")
+	ErrLeaseExists     = errors.New("mvcc: lease already exists")
+	ErrLeaseTTLTooLong = errors.New("mvcc: too large lease TTL")
+	ErrTooCostly       = errors.New("mvcc: the transaction looks at too many keys, or keeps values of too many bytes")
+	ErrAnswerTooLarge  = errors.New("mvcc: the answer is larger than 2 GiB")
+	ErrNoSpace         = errors.New("mvcc: database space exceeded")
+	ErrTooManyQuotas   = errors.New("mvcc: too many quotas")
+	ErrCorrupt         = errors.New("mvcc: corrupt cluster")
+	ErrStandby         = errors.New("mvcc: the store is a standby")
+
+	ErrMemberExists     = errors.New("mvcc: a member has this id")
+	ErrMemberNotFound   = errors.New("mvcc: no member has this id")
+	ErrMemberRemoved    = errors.New("mvcc: the member of this id was removed")
+	ErrMemberNotLearner = errors.New("mvcc: the member to be promoted is no learner")
+	ErrPeerURLExists    = errors.New("mvcc: another member has this peer URL")
+	ErrTooManyLearners  = errors.New("mvcc: too many learners")
+	ErrNotEnoughStarted = errors.New("mvcc: not enough of the members that vote have started")
+
+	ErrPermissionDenied     = errors.New("mvcc: permission denied")
+	ErrInvalidAuthToken     = errors.New("mvcc: the user has another password since the login")
+	ErrAuthOldRevision      = errors.New("mvcc: users or roles have changed since the login")
+	ErrNoRootUser           = errors.New("mvcc: there is no user root")
+	ErrNoRootRole           = errors.New("mvcc: the user root does not have the role root")
+	ErrUserEmpty            = errors.New("mvcc: user name is empty")
+	ErrUserExists           = errors.New("mvcc: user name already exists")
+	ErrUserNotFound         = errors.New("mvcc: user name not found")
+	ErrNameTooLong          = errors.New("mvcc: the name of a user or role is too long")
+	ErrBadPassword          = errors.New("mvcc: the hash of a password is not in base64")
+	ErrRoleEmpty            = errors.New("mvcc: role name is empty")
+	ErrRoleExists           = errors.New("mvcc: role name already exists")
+	ErrRoleNotFound         = errors.New("mvcc: role name not found")
+	ErrRoleNotGranted       = errors.New("mvcc: role is not granted to the user")
+	ErrPermissionNotGiven   = errors.New("mvcc: permission not given")
+	ErrPermissionNotGranted = errors.New("mvcc: permission is not granted to the role")
+	ErrInvalidAuthMgmt      = errors.New("mvcc: invalid auth management")
+)

@@ -23,9 +23,9 @@ var wiring = map[string]string{
 	"node/instance":        "instance.go",
 	"backup/backups":       "backups.go checks.go newer.go",
 	"backup/timemachine":   "timemachine.go",
-	"move/kine/kineserver": "server.go variables.go",
+	"move/kine/kineserver": "server.go server.go",
 	"move/kine/inplace":    "inplace.go",
-	"move/kine/takeover":   "aside.go drop.go",
+	"move/kine/takeover":   "start.go drop.go",
 }
 
 func TestPartsTakeTheirOwnSettings(t *testing.T) {

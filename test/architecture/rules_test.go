@@ -21,7 +21,7 @@ func featureOf(file string) string {
 func ruleFiles(t *testing.T) map[string]string {
 	first, files := regexp.MustCompile("(?m)^\\s*(?://\\s*)?(?:- )?(?:\\*\\*)?([A-Z]{1,2})1(?:\\.|\\*\\*| ) ?[ A-Z`]"), map[string]string{}
 	eachFile(t, func(file, text string) {
-		if file == "sqllog/verify/doc.go" { // verify repeats the invariants that it checks
+		if file == "sqllog/verify/verify.go" { // verify repeats the invariants that it checks
 			return
 		}
 		for _, m := range first.FindAllStringSubmatch(text, -1) {

@@ -42,13 +42,13 @@ func TestNoDecisionByWording(t *testing.T) {
 		"internal/base/reason/reason.go":          "the words of etcd and of the system",
 		"internal/damage/repair/plan.go":          "takes the first sentence, whatever its words",
 		"internal/move/kine/kineserver/flags.go":  "hides a URL, whatever the words around it",
-		"internal/move/kine/kineserver/advice.go": "replaces the names of flags, and decides nothing",
+		"internal/move/kine/kineserver/command.go": "replaces the names of flags, and decides nothing",
 		"internal/base/rpctext/rpctext.go":        "the words of gRPC",
 		"internal/move/standby/settings.go":       "the words of gRPC",
 		"server/peer/healthlog.go":                "the words of gRPC",
-		"internal/cli/suggest.go":                 "the words of package flag",
-		"drivers/postgres/options.go":             "the words of pgx",
-		"internal/status/health/files.go":         "finds known paths, whatever the words around them",
+		"internal/cli/run.go":                 "the words of package flag",
+		"drivers/postgres/log.go":             "the words of pgx",
+		"internal/status/health/plans.go":         "finds known paths, whatever the words around them",
 	}
 	positions, packages := token.NewFileSet(), map[string][]*ast.File{}
 	eachFile(t, func(path, text string) {

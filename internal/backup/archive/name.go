@@ -1,13 +1,22 @@
 package archive
 
 import (
+	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -206,4 +215,237 @@ func (f *fields) end() drivers.End {
 	id, _ := hex.DecodeString(f.next())
 	copy(end.Batch[:], id)
 	return end
+}
+
+// noteVersion is the version of the names of notes. The first release of this format has no notes, and takes them for stray files.
+const noteVersion = 1
+
+// These are the reasons of notes, besides Forked. A reader ignores a reason that it does not know.
+const (
+	// Writer: the timeline's server has these Settings. The note with the highest number counts.
+	Writer Reason = "writer"
+	// Accepted: an operator has accepted the loss of the writes up to this end of the log.
+	Accepted Reason = "accepted"
+	// Contained: the server of another timeline has this end in its own log.
+	Contained Reason = "contained"
+	// LineageNoted: the note's content is the store's lineage at this end of the log. Its number is 0. See LineageAt.
+	LineageNoted Reason = "lineage"
+	// Cloned: two processes have written in one generation, so the timeline's lineage proves nothing.
+	Cloned Reason = "cloned"
+	// Retired: an operator has given up the whole store at this end of the log. See StoreBackup.Retired.
+	Retired Reason = "retired"
+	// Lost: an operator has accepted that objects were lost. The note's tag is the ID of that loss.
+	Lost Reason = "lost"
+	// Damaged: keelson backup verify has found a fault in an object. The tag is a hash of its name.
+	Damaged Reason = "damaged"
+	// DamageAccepted: an operator has accepted that an object is damaged, or that the chain has a break. The tag is as for Damaged.
+	DamageAccepted Reason = "excused"
+	// Differs: keelson backup verify has found that the timeline's newest keys differ from the server's.
+	Differs Reason = "differs"
+	// Probe: the server has tested whether it can write. It removes the note at once.
+	Probe Reason = "probe"
+)
+
+// Settings are those of a timeline's server that other servers must respect.
+type Settings struct {
+	// Interval is the longest wait before an upload. KeepFor is how far back the backup must reach; 0 means for ever.
+	Interval, KeepFor time.Duration
+	// Keys is the KeysOf the recipients.
+	Keys uint32
+}
+
+// Outlasts reports whether s keeps moments for longer than a retention does.
+func (s Settings) Outlasts(keepFor time.Duration) bool {
+	return keepFor != 0 && (s.KeepFor == 0 || s.KeepFor > keepFor)
+}
+
+// MostKept returns the noted settings with the longest retention. Clones may have noted several. It returns false if there is no note.
+func (t *Timeline) MostKept() (most Settings, known bool) {
+	for _, o := range t.Notes {
+		if o.Reason == Writer && (!known || !most.Outlasts(o.Settings.KeepFor)) {
+			most, known = o.Settings, true
+		}
+	}
+	return most, known
+}
+
+// Settings returns those of the timeline's last server. It returns false if that server has left no note.
+func (t *Timeline) Settings() (Settings, bool) {
+	for _, o := range slices.Backward(t.Notes) {
+		if o.Reason == Writer {
+			return o.Settings, true
+		}
+	}
+	return Settings{}, false
+}
+
+// Encrypted reports whether the timeline's last server encrypted its objects.
+func (t *Timeline) Encrypted() bool {
+	s, _ := t.Settings()
+	return s.Keys != 0 || len(t.Bases) > 0 && t.Bases[len(t.Bases)-1].Parts[0].Keys != 0
+}
+
+// End returns the end of the log that the timeline leads to.
+func (t *Timeline) End() drivers.End {
+	switch head := t.Head(); {
+	case head != nil:
+		return head.End
+	case t.Trunk != nil:
+		return t.Logs[len(t.Logs)-1].To
+	}
+	return drivers.End{}
+}
+
+// NotesWith returns the timeline's notes with this reason, sorted by number.
+func (t *Timeline) NotesWith(reason Reason) (notes []*Object) {
+	for _, o := range t.Notes {
+		if o.Reason == reason {
+			notes = append(notes, o)
+		}
+	}
+	return notes
+}
+
+// Noted reports whether a note with this reason has the timeline's end. So a note stops counting when the timeline goes on.
+func (t *Timeline) Noted(reason Reason) bool {
+	return slices.ContainsFunc(t.Notes, func(o *Object) bool { return o.Reason == reason && o.To == t.End() })
+}
+
+// NewNote returns the next note of a timeline. Store it with Timeline.PutNote.
+func (s *StoreBackup) NewNote(t *Timeline, reason Reason) *Object {
+	o := &Object{Store: s.ID, Timeline: t.ID, Kind: KindNote, Reason: reason, Number: 1, Tag: rand.Uint32()}
+	if t.Trunk != nil {
+		o.Timeline = t.Trunk.ID
+	}
+	if n := len(t.Notes); n > 0 {
+		o.Number += t.Notes[n-1].Number
+	}
+	o.To = t.End()
+	return o
+}
+
+// PutNote stores a note in a place, and adds it to the timeline.
+func (t *Timeline) PutNote(ctx context.Context, place backup.Target, o *Object) error {
+	err := place.PutObject(ctx, o.Name(), Encode(o, nil))
+	if err == nil {
+		t.Notes = append(slices.Clip(t.Notes), o)
+	}
+	return err
+}
+
+// A timeline knows its lineage from plain notes, or not at all. So a server without the secret key can tell which writes a timeline has.
+//
+// A note with the reason LineageNoted has the store's lineage at its end of the log, as one plain block. It is stored before the object
+// that leads to that end. The batch ID in the name of a timeline's last object says which generation the timeline is in. So the notes of
+// a clone are never taken for its own, and a batch of an earlier release fits no note.
+
+// LineageAt is the content of such a note: a store's lineage at a revision. The zero value says nothing.
+type LineageAt struct {
+	Lineage  *lineage.Lineage
+	Revision int64
+}
+
+// Encode returns the note for an end of the log, and its bytes.
+func (n LineageAt) Encode(store StoreID, timeline TimelineID, end drivers.End) (*Object, []byte) {
+	o := &Object{Store: store, Timeline: timeline, Kind: KindNote, Reason: LineageNoted, Range: Range{To: end}, Tag: rand.Uint32()}
+	data := n.Lineage.Encode()
+	p := &Piece{metas: data}
+	p.To.Position, p.ToRev = 1, n.Revision // earlier releases check that a piece has entries
+	p.Metas, p.Values = block{int64(len(data)), int64(len(data)), xxhash.Sum64(data)}, block{Sum: xxhash.Sum64(nil)}
+	return o, Encode(o, []*Piece{p})
+}
+
+// At returns what the note says of a later end of the log: that a client has made the last revision, if that is a new one. If that is
+// wrong, the end needs a note of its own.
+func (n LineageAt) At(revision int64) *lineage.Lineage {
+	switch {
+	case revision == n.Revision:
+		return n.Lineage
+	case n.Lineage.Current().ID == 0:
+		return nil
+	}
+	return n.Lineage.At(lineage.Tally{Revision: revision, Settings: n.Lineage.Tally.Settings})
+}
+
+// LineageNote returns the note that stands for the end of the timeline, or nil.
+func (t *Timeline) LineageNote() (best *Object) {
+	end := t.End()
+	for _, o := range t.Notes {
+		switch {
+		case o.Reason != LineageNoted || end.Position == 0:
+		case o.To == end:
+			return o
+		case o.To.Position >= end.Position:
+			// The object that this note precedes has not arrived.
+		case lineage.GenerationOf(o.To.Batch) != lineage.GenerationOf(end.Batch):
+			// The note is of an earlier generation, or of a clone.
+		case best == nil || o.To.Position > best.To.Position:
+			best = o
+		}
+	}
+	return best
+}
+
+// lineageNotes has the content of notes, by name. A damaged note says nothing.
+type lineageNotes map[string]LineageAt
+
+// readLineages sets the lineage of each timeline. It takes what it can from known, and returns the notes that it has used.
+// The error is fs.ErrNotExist if a note has been replaced since the listing. All other timelines have their lineage then.
+func (c *Catalog) readLineages(ctx context.Context, known lineageNotes) (used lineageNotes, gone error) {
+	used = lineageNotes{}
+	for _, s := range c.Stores {
+		for _, t := range s.Timelines {
+			o := t.LineageNote()
+			if o == nil || len(t.NotesWith(Cloned)) > 0 {
+				continue
+			}
+			noted, ok := known[o.Name()]
+			if !ok {
+				var err error
+				if noted, err = readLineageNote(ctx, c.place, o); errors.Is(err, fs.ErrNotExist) {
+					gone = err
+					continue
+				} else if err != nil {
+					return nil, err
+				}
+			}
+			used[o.Name()], t.Lineage = noted, noted.At(t.revision())
+		}
+	}
+	return used, gone
+}
+
+func readLineageNote(ctx context.Context, place backup.Target, o *Object) (LineageAt, error) {
+	if o.Size > 2*lineage.MaxBytes {
+		return LineageAt{}, nil
+	}
+	pieces, err := ReadPieces(ctx, place, o)
+	if IsBad(err) && !errors.Is(err, fs.ErrNotExist) {
+		return LineageAt{}, nil // keelson backup verify reports it
+	}
+	if len(pieces) != 1 {
+		return LineageAt{}, err
+	}
+	return LineageAt{lineage.Decode(pieces[0].metas), pieces[0].ToRev}, nil
+}
+
+// revision returns the revision at the End of a timeline that has one.
+func (t *Timeline) revision() int64 {
+	if head := t.Head(); head != nil {
+		return head.Last.Revision
+	}
+	return t.Logs[len(t.Logs)-1].ToRev
+}
+
+// Ends returns the ends of the log that the names show on the way to the timeline's end, the last first.
+func (t *Timeline) Ends() (ends []drivers.End) {
+	logs := t.Logs
+	if head := t.Head(); head != nil {
+		logs, ends = head.Logs, []drivers.End{head.Bases[0].To}
+	}
+	for _, o := range logs {
+		ends = append(ends, o.To)
+	}
+	slices.Reverse(ends)
+	return ends
 }

@@ -1,3 +1,20 @@
+// Package backups is what a running server does with the flags of config.Backup. The process calls it at three points of a start:
+//
+//  1. [New] checks the flags, and returns the [Set] of backups that they ask for.
+//  2. [NewRestorer] returns the part that looks into the destination if the server has no data, and restores it with --restore-if-empty.
+//  3. [Set.Attach] adds the continuous backup and the scheduled snapshots to the store, each with its audit.
+//
+// A member with --peers also gets a [Comparer], which tells it after a lost quorum whether a backup has newer data.
+//
+// The work is done by the packages ship, backup, audit and restore, which know no running store. This package connects them to a store,
+// and to each other.
+//
+//   - The continuous backup begins only after the group has launched, because a start that is given up must leave no trace in it. It
+//     outlasts the store's last write, and then uploads the rest. It is the store's Hold.
+//   - The scheduled snapshots run with the front.
+//   - The store's Guard asks both kinds whether the store has gone back.
+//
+// The methods of a Set are safe for concurrent use, once the store is open.
 package backups
 
 import (
@@ -7,6 +24,7 @@ import (
 	"io/fs"
 
 	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/destination"
@@ -182,4 +200,61 @@ func listSnapshots(ctx context.Context, place destination.Destination, target ba
 		err = nil
 	}
 	return snapshots, err
+}
+
+// The code below sets up the checks of package audit, which tell keelson status whether the backups could be restored.
+
+// DiskCheck returns the check for backup_unmounted and backup_same_disk.
+func DiskCheck(flags *config.Options, remedies *restore.Remedies) condition.Check {
+	return (&audit.Disk{Dir: flags.BackupDestination().Dir(), DataDirs: dataDirs(flags), Elsewhere: remedies.Elsewhere}).Check()
+}
+
+// SpareProof tests whether a spare could continue the backups if it became the leader. A spare has no store to attach them to.
+func (b *Set) SpareProof() condition.Proof {
+	if !b.flags.MakesBackups() {
+		return condition.Always(condition.NotSetUp, "")
+	}
+	target, err := Open(b.flags)
+	if err != nil {
+		return condition.Always(condition.NotShown, "")
+	}
+	spare := audit.Spare{Settings: b.auditSettings(), Place: target, Continuous: b.continuous != nil}
+	disk := DiskCheck(b.flags, b.remedies)
+	return func(ctx context.Context, effort condition.Effort) condition.Evidence {
+		if found := disk(ctx); len(found) > 0 && found[0].Name == condition.BackupUnmounted {
+			return condition.KeptUnless(found...)
+		}
+		return spare.Prove(ctx, effort)
+	}
+}
+
+func (b *Set) auditSettings() audit.Settings {
+	f := b.flags
+	s := audit.Settings{
+		Dir: f.BackupDestination().Dir(), DataDirs: dataDirs(f), Keyless: f.EncryptionUndecided(), CheckKey: b.checkKey, Remedies: b.remedies,
+	}
+	if f.BackupIdentityFile != "" {
+		s.KeyFile = restore.Absolute(f.BackupIdentityFile)
+	}
+	return s
+}
+
+// checkKey returns an error if the server has a secret key that does not open its backups.
+func (b *Set) checkKey() error {
+	keys, err := agekeys.Reread(b.flags.BackupIdentityFile)
+	if len(keys) == 0 {
+		return err
+	}
+	return agekeys.CheckPair(keys, b.flags.BackupRecipients)
+}
+
+func (b *Set) auditOptions(s *store.Store) audit.Options {
+	return audit.Options{
+		Settings: b.auditSettings(), Store: s.Data, InCharge: s.Group.InCharge, Tenure: s.Tenure, Now: b.flags.Machine.Now,
+		Conditions: s.Options().Conditions,
+	}
+}
+
+func restoreProof(subject string, proof condition.Proof) []store.Prover {
+	return []store.Prover{{Promise: condition.Restore, Subject: subject, Run: proof}}
 }

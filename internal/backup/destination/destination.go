@@ -1,8 +1,28 @@
+// Package destination names the place where backups or a witness are kept: a directory, or a folder in a bucket.
+// A [Destination] is parsed, printed, inherited and opened here and nowhere else. The package must not know what is stored there.
+//
+// The options name a destination by --backup-to or --witness, and the flags of S3. server/config/backup.go converts them.
+// All other code takes the value.
+//
+// A kind of bucket is a [Scheme], which registers itself. Package destination/s3 is the example, and CONTRIBUTING.md has the steps.
+//
+// # Invariants
+//
+//  1. A Destination has no secret in its name. A parser refuses a URL with a login, and its errors never quote a URL.
+//  2. A URL is not escaped, cleaned or folded to lower case. Only the slashes around the prefix mean nothing. So a printed
+//     destination names the folder that its client opens.
+//  3. The settings of S3, and with them its credentials file, stay with s3://. A directory or another scheme never gets them.
+//  4. Only the package that registers a scheme refers to its client. So a program that does not import that package links no client.
+//
+// # Concurrency
+//
+// A Destination never changes. Register is called only while the program is initialized.
 package destination
 
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -182,4 +202,48 @@ func absolute(path string) string {
 // may hang. SameBucket compares the services too.
 func (d Destination) SameName(other Destination) bool {
 	return d.IsSet() && d.Absolute().String() == other.Absolute().String()
+}
+
+// The code below prints a destination as the flags of a command. Paths are absolute, because the reader has another working directory.
+
+// All yields the name and the value of each setting that is set. The name is that of the flag, and the key in a configuration file.
+func (s S3Settings) All() iter.Seq2[string, string] {
+	return func(yield func(name, value string) bool) {
+		for _, f := range [][2]string{
+			{"endpoint", s.Endpoint}, {"region", s.Region}, {"addressing", s.Addressing},
+			{"credentials-file", s.CredentialsFile}, {"trusted-ca-file", s.CAFile}, {"sse", s.SSE}, {"sse-kms-key-id", s.SSEKMSKeyID},
+		} {
+			if f[1] != "" && !yield("backup-s3-"+f[0], f[1]) {
+				return
+			}
+		}
+	}
+}
+
+// Flags returns the settings as flags to print. They have no secret, so they may not work until a person has completed them.
+func (s S3Settings) Flags() (flags []string) {
+	if s.HasLogin() {
+		s.Endpoint = "URL"
+	} else if end := strings.IndexAny(s.Endpoint, "?#"); end >= 0 { // the client ignores the rest, which may have a token
+		s.Endpoint = s.Endpoint[:end]
+	}
+	for name, value := range s.Absolute().All() {
+		flags = append(flags, "--"+name+"="+value)
+	}
+	return flags
+}
+
+// ReadFlags returns the flags with which a command reads the backups in d, of either kind.
+func (d Destination) ReadFlags() []string {
+	return append([]string{"--from=" + d.Absolute().String()}, d.access.S3.ForReading().Flags()...)
+}
+
+// FileFlags returns the flags with which a command reads one file in d.
+func (d Destination) FileFlags(name string) []string {
+	return append([]string{"--from=" + d.Absolute().File(name)}, d.access.S3.ForReading().Flags()...)
+}
+
+// WriteFlags returns the flags of a command that also writes to d, such as keelson backup accept.
+func (d Destination) WriteFlags() []string {
+	return append([]string{"--from=" + d.Absolute().String()}, d.access.S3.Flags()...)
 }

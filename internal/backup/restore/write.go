@@ -6,8 +6,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"slices"
 
@@ -18,9 +20,11 @@ import (
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -250,4 +254,54 @@ func sameMembers(ix *mvcc.Index, founders *mvcc.Bootstrap) bool {
 		}
 	}
 	return len(ix.Members()) == len(want)
+}
+
+// AloneAdvice says how to restore on a peer that CheckFirstPeer refuses.
+const AloneAdvice = selfmanage.RestoreAlone
+
+// CheckFirstPeer returns an error if the options have --peers, but are not those of the first peer. New data make a cluster of one
+// member, so data on two peers would make two clusters.
+func CheckFirstPeer(opts *config.Options) error {
+	if opts.Peers == "" {
+		return nil
+	}
+	peers, err := selfmanage.ParsePeers(opts.Peers)
+	switch {
+	case err != nil:
+		return fmt.Errorf("--peers: %w", err)
+	case peers[0].Name != opts.Name:
+		return fmt.Errorf("with --peers only the first peer gets the data, and --name is %s: do this for %s alone, with --name=%[2]s. "+
+			"Start the other servers with empty data directories, and they join", opts.Name, peers[0].Name)
+	}
+	return nil
+}
+
+// founding is like datastore.Founding. With --peers the IDs are random, so that no member of an earlier cluster knows them.
+func founding(opts *config.Options) (founders *mvcc.Bootstrap, self uint64, err error) {
+	if err := CheckFirstPeer(opts); err != nil {
+		return nil, 0, err
+	}
+	if founders, self, err = datastore.Founding(&opts.Founding); err == nil && opts.Peers != "" {
+		self = max(rand.Uint64(), 1)
+		founders.ClusterID, founders.Members[0].ID = max(rand.Uint64(), 1), self
+	}
+	return founders, self, err
+}
+
+// PendingLineage returns the lineage that a restore has left in a data directory, or the zero value.
+// Only a member that was restored separately from the others has one: see restoration.addLineage.
+func PendingLineage(dataDir string, logger *slog.Logger) (lineage.Pending, error) {
+	path := datadir.Lineage.In(dataDir)
+	data, err := os.ReadFile(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return lineage.Pending{}, nil
+	case err != nil:
+		return lineage.Pending{}, fmt.Errorf("read the lineage of the restore: %w", err)
+	}
+	p := lineage.DecodePending(data)
+	if p.Lineage == nil {
+		logger.Warn("the lineage of the restore is damaged. If this member is the first leader, older backups are compared by revision", "file", path)
+	}
+	return p, nil
 }

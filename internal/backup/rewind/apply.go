@@ -1,17 +1,28 @@
 package rewind
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/kube/kubeobject"
 )
 
 // write commits the steps, and counts them in p.Summary.
@@ -171,4 +182,178 @@ func (p *Plan) conflicts(steps []*Step, resp *pb.TxnResponse) (n int) {
 		n++
 	}
 	return n
+}
+
+// The code below writes Kubernetes objects beside the controllers, which answer each write at once.
+// Their answers must not stop the rewind as conflicts.
+
+// These limit one replacement: the race with a controller that makes its own object again each time, and the wait after an interrupt.
+const maxTries, replaceTimeout = 10, 30 * time.Second
+
+// isObject reports whether the step may be for a Kubernetes object. The key alone does not prove that: see ofKubernetes.
+func (p *Plan) isObject(s *Step) bool {
+	return s.object || p.Keys.Namespace != "" || kubeobject.NeedsOwnRevision(s.Key, nil)
+}
+
+func ofKubernetes(o kubeobject.Object) bool { return o.UID() != "" || o.Form == kubeobject.Opaque }
+
+// mayReplace reports whether the step brings back a Kubernetes object, whose name another object may have taken.
+func (p *Plan) mayReplace(s *Step) bool {
+	return p.isObject(s) && (s.uid != "" || s.opaque) && !p.OnlyDeleted
+}
+
+// createdAt compares a key's create revision, which is 0 if the key is absent.
+func createdAt(key []byte, revision int64) *pb.Compare {
+	return &pb.Compare{Key: key, Target: pb.Compare_CREATE, Result: pb.Compare_EQUAL, TargetUnion: &pb.Compare_CreateRevision{CreateRevision: revision}}
+}
+
+// commit sends a transaction whose first step is s. For an object, it overcomes what controllers have done meanwhile.
+func (p *Plan) commit(ctx context.Context, kv pb.KVClient, s *Step, txn *pb.TxnRequest) (*pb.TxnResponse, error) {
+	resp, err := kv.Txn(ctx, txn)
+	if err != nil || resp.Succeeded || !p.isObject(s) || p.OnlyDeleted || len(resp.Responses) != 1 {
+		return resp, err
+	}
+	present := found(resp.Responses[0])
+	object := kubeobject.Open(present.GetValue())
+	if present.GetModRevision() != s.Now && !p.Force {
+		answered := present.GetModRevision() > p.began && ofKubernetes(object)
+		gone := present == nil && (s.Then == 0 || p.mayReplace(s))
+		if !answered && !gone {
+			return resp, nil
+		}
+		p.overwritten.Add(1)
+	}
+	// A new key does not prove another object, because an earlier rewind may have created it. The delete of the same object would take
+	// its dependents. So an object without a readable UID counts as another one only if it has appeared during this rewind.
+	another := present == nil || present.CreateRevision > p.began
+	if uid := object.UID(); uid != "" && s.uid != "" {
+		another = uid != s.uid
+	}
+	if another && p.mayReplace(s) {
+		return p.replace(ctx, kv, s.Key, txn.Success)
+	}
+	return kv.Txn(ctx, &pb.TxnRequest{Success: txn.Success})
+}
+
+// replace deletes a key, and then writes it. After an update, Kubernetes would not notice that the other object is gone, and its pods
+// would run on. Only one key is missing at a time, and an interrupt waits for it. The delete shares a transaction with the write,
+// so a server that has no room for the write refuses both.
+func (p *Plan) replace(ctx context.Context, kv pb.KVClient, key []byte, put []*pb.RequestOp) (*pb.TxnResponse, error) {
+	p.replacing.Lock()
+	defer p.replacing.Unlock()
+	if err := cmp.Or(p.replaceErr, ctx.Err()); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), replaceTimeout)
+	defer cancel()
+	txn := &pb.TxnRequest{
+		Compare: []*pb.Compare{createdAt(key, 0)}, Success: put,
+		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}}},
+	}
+	deletes := 0
+	for ; deletes < maxTries; deletes++ {
+		var resp *pb.TxnResponse
+		if resp, p.replaceErr = kv.Txn(ctx, txn); p.replaceErr != nil {
+			break
+		}
+		if resp.Succeeded {
+			return resp, nil
+		}
+	}
+	if deletes > 0 {
+		p.Observer.Note(fmt.Sprintf("The rewind has deleted %s, and could not write the old object in its place. The history has the deleted one.", printable.Name(string(key))))
+	}
+	p.replaceErr = cmp.Or(p.replaceErr, status.Error(codes.FailedPrecondition, "another client keeps creating an object that the rewind replaces"))
+	return nil, p.replaceErr
+}
+
+// found returns the key that a read has found, or nil.
+func found(r *pb.ResponseOp) *mvccpb.KeyValue {
+	if kvs := r.GetResponseRange().GetKvs(); len(kvs) > 0 {
+		return kvs[0]
+	}
+	return nil
+}
+
+// spoolMemory is how many bytes of values a spool keeps in memory.
+const spoolMemory = 32 << 20
+
+// spoolKeyBytes selects AES-256.
+const spoolKeyBytes = 32
+
+// spool holds the values of a plan until they are written. What does not fit into memory goes to a temporary file without a name.
+// That file is encrypted with a key that only this process has, because the values may come from an encrypted backup.
+type spool struct {
+	room int // bytes left in memory
+	file *os.File
+	aead cipher.AEAD
+	end  int64
+}
+
+// keep stores the value of a step. It does not keep the slice.
+func (s *spool) keep(step *Step, value []byte) error {
+	if len(value) <= s.room {
+		step.value = bytes.Clone(value)
+		s.room -= len(value)
+		return nil
+	}
+	if s.file == nil {
+		if err := s.create(); err != nil {
+			return explainSpool(err)
+		}
+	}
+	n, err := s.file.Write(s.aead.Seal(nil, s.nonce(s.end), value, nil))
+	step.offset, step.spooled = s.end, true
+	s.end += int64(n)
+	return explainSpool(err)
+}
+
+func (s *spool) create() error {
+	key := make([]byte, spoolKeyBytes)
+	rand.Read(key)
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return err
+	}
+	if s.aead, err = cipher.NewGCM(block); err != nil {
+		return err
+	}
+	if s.file, err = os.CreateTemp("", "keelson-rewind-"); err != nil {
+		return err
+	}
+	return os.Remove(s.file.Name())
+}
+
+func explainSpool(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("keep the old values in a temporary file: %w. Nothing was changed. Set TMPDIR to a directory with enough space for them, or give a longer prefix", err)
+}
+
+// nonce is unique for each value, because no two values have the same offset.
+func (s *spool) nonce(offset int64) []byte {
+	return binary.BigEndian.AppendUint64(make([]byte, s.aead.NonceSize()-8), uint64(offset))
+}
+
+// value returns the value of a step.
+func (s *spool) value(step *Step) ([]byte, error) {
+	if !step.spooled {
+		return step.value, nil
+	}
+	value := make([]byte, step.Size+s.aead.Overhead())
+	_, err := s.file.ReadAt(value, step.offset)
+	if err == nil {
+		value, err = s.aead.Open(value[:0], s.nonce(step.offset), value, nil)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the temporary file with the old values: %w", err)
+	}
+	return value, nil
+}
+
+func (s *spool) close() {
+	if s.file != nil {
+		_ = s.file.Close() // its content is no longer needed
+	}
 }

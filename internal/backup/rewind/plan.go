@@ -1,9 +1,28 @@
+// Package rewind brings the keys of a running store back to a past moment, by new writes. It is the command keelson rewind, without
+// flags and printing.
+//
+// NewPlan compares the present keys with the server's own history, or with a source. Plan.Apply writes the difference.
+//
+// # Invariants
+//
+//   - NewPlan writes nothing. It reads every value that Apply needs, so a bad source changes nothing.
+//   - Without Options.Force, Apply writes no key that has changed since the plan was made. The exception is a Kubernetes
+//     object that is gone, or has changed since Apply began. Controllers do that in answer to the rewind's own writes, and must not stop it.
+//   - A key whose lease has ended is not brought back.
+//   - A plan counts the keys that Kubernetes would delete again. Without Options.Force, Apply refuses a plan that brings back nothing else.
+//   - There is no plan for a selection that matches no key, because it is probably misspelled.
+//   - Each Kubernetes object is written in a revision of its own. kubeobject.NeedsOwnRevision says why.
+//   - An object replaces one with another UID by a delete and a create, never by an update. Kubernetes' garbage collector notices the
+//     end of a UID only by a delete, so the pods of a replaced ReplicaSet would run on. At most one key is missing between the two.
+//
+// A Plan is for one goroutine.
 package rewind
 
 import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -15,6 +34,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/history"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 )
 
 // Options say what to bring back.
@@ -178,3 +198,183 @@ func (p *Plan) Apply(ctx context.Context) error {
 
 // Close releases the values.
 func (p *Plan) Close() { p.spool.close() }
+
+// Action is what a rewind does with a key. Scripts read these words.
+type Action string
+
+// The actions.
+const (
+	CreatedAgain Action = "created again"
+	ChangedBack  Action = "changed back"
+	Deleted      Action = "deleted"
+	LeftAlone    Action = "left alone"
+	AsItWas      Action = "as it was"
+	NewerKept    Action = "kept" // the key exists, and OnlyDeleted is set
+)
+
+// Step is the action for one key. In a dry run the step does not hold the key's value.
+type Step struct {
+	Action Action
+	Key    []byte
+	// Then and Now are the key's earlier and current mod revisions. 0 means that the key is absent.
+	Then, Now int64
+	// These fields describe the earlier version. Its time is 0 if it is unknown.
+	UnixMs, Lease int64
+	Size          int
+	// Terminating is set if the earlier version is an object with a deletionTimestamp. It is known only for a key that is written.
+	Terminating bool
+
+	value []byte
+	// If spooled is set, the value is at this offset of the spool's file instead.
+	offset  int64
+	spooled bool
+	// same is set if both versions have the same value and lease.
+	same bool
+	// leaseEnded is set if the lease is known to have ended, whether or not a lease has its ID now.
+	leaseEnded bool
+	// opaque is set if the earlier version is an object that cannot be read.
+	opaque bool
+	// object is set if the key or its earlier value is that of a Kubernetes object.
+	object bool
+	// These are the UID, if it is readable, and the create revision of the earlier version.
+	uid     string
+	created int64
+}
+
+// add chooses the action for a key, and adds it to the plan. p.leases must know the key's lease.
+func (p *Plan) add(s *Step) {
+	s.Action = p.actionFor(s)
+	s.Terminating = s.Terminating && (s.Action == CreatedAgain || s.Action == ChangedBack)
+	p.matched = true
+	p.Summary.Add(s.Action)
+	p.Observer.Step(s)
+	if s.Action == CreatedAgain || s.Action == ChangedBack || s.Action == Deleted {
+		p.steps = append(p.steps, s)
+	}
+}
+
+func (p *Plan) actionFor(s *Step) Action {
+	switch {
+	case p.OnlyDeleted && s.Now != 0:
+		return NewerKept
+	case s.same:
+		return AsItWas
+	case s.Lease != 0 && (s.leaseEnded || !p.leases[s.Lease]):
+		// Do not restore a key whose lease has ended. If it were restored without a lease, it would never expire.
+		// If it were restored with its old lease ID, it could be attached to an unrelated lease that now has the same ID.
+		return LeftAlone
+	case s.Then == 0:
+		return Deleted
+	case s.Now == 0:
+		return CreatedAgain
+	}
+	return ChangedBack
+}
+
+// listLeases loads all leases. If the user may not list them, findLease looks up each lease later.
+func (p *Plan) listLeases(ctx context.Context) error {
+	p.leases = map[int64]bool{}
+	resp, err := pb.NewLeaseClient(p.conn).LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
+	if status.Code(err) == codes.PermissionDenied {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	p.listed = true
+	for _, l := range resp.Leases {
+		p.leases[l.ID] = true
+	}
+	return nil
+}
+
+// findLease records in p.leases whether a lease still exists. It does nothing if p.listed is true.
+func (p *Plan) findLease(ctx context.Context, id int64) error {
+	if _, known := p.leases[id]; known || id == 0 || p.listed {
+		return nil
+	}
+	resp, err := pb.NewLeaseClient(p.conn).LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id})
+	if err != nil {
+		return err
+	}
+	p.leases[id] = resp.TTL >= 0 // TTL is -1 for a missing lease
+	return nil
+}
+
+// rank orders the steps so that Kubernetes controllers never see an object without its owner. Namespaces come first. Objects that
+// controllers create (such as pods) come after other objects, and deletions come last.
+func (p *Plan) rank(s *Step) int {
+	const (
+		namespaces = iota
+		others
+		owned
+		pods
+		deletions
+	)
+	key, root := string(s.Key), p.Keys.Prefix
+	if o, ok := keyspace.Parse(key); ok {
+		root = o.Root
+	}
+	resource, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(key, root), "/"), "/")
+	switch {
+	case s.Action == Deleted:
+		return deletions
+	case resource == "namespaces":
+		return namespaces
+	case resource == "replicasets", resource == "jobs", resource == "endpointslices", resource == "controllerrevisions":
+		return owned
+	case resource == "pods":
+		return pods
+	}
+	return others
+}
+
+// Counts has the number of keys for each action.
+type Counts struct {
+	Created   int `json:"created"`
+	Changed   int `json:"changed"`
+	Deleted   int `json:"deleted"`
+	LeftAlone int `json:"left_alone"`
+	Same      int `json:"same"`
+	Kept      int `json:"kept,omitempty"`
+}
+
+// Add counts one key.
+func (n *Counts) Add(action Action) {
+	switch action {
+	case CreatedAgain:
+		n.Created++
+	case ChangedBack:
+		n.Changed++
+	case Deleted:
+		n.Deleted++
+	case LeftAlone:
+		n.LeftAlone++
+	case AsItWas:
+		n.Same++
+	case NewerKept:
+		n.Kept++
+	}
+}
+
+// Summary describes a plan, or what was written of it.
+type Summary struct {
+	Revision int64  `json:"revision"`
+	Timeline string `json:"timeline,omitempty"` // set if the backup has several
+	Counts
+	Keys         int   `json:"keys"`
+	Transactions int   `json:"transactions"`
+	Applied      bool  `json:"applied"`
+	Header       int64 `json:"now,omitempty"` // the revision after the last transaction
+	// Terminating counts the written keys that Kubernetes would delete again. LastGood is the revision that Plan.Advice names, if any.
+	Terminating int   `json:"terminating,omitempty"`
+	LastGood    int64 `json:"last_good_revision,omitempty"`
+}
+
+// Flags returns the flags that name the rewind's moment exactly.
+func (s *Summary) Flags() string {
+	if s.Timeline != "" {
+		return fmt.Sprintf("--timeline %s --to %d", s.Timeline, s.Revision)
+	}
+	return fmt.Sprintf("--to %d", s.Revision)
+}

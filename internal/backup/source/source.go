@@ -1,17 +1,47 @@
+// Package source gives access to a store at a past moment.
+//
+// A Source has the past of one store: a continuous backup, or a snapshot. A Moment names a point of that past. A State is the store at
+// that point. All readers of the past take these steps:
+//
+//	from, err := source.Find(ctx, source.Options{Name: "s3://bucket/prefix"})
+//	defer from.Close()
+//	state, err := from.Open(ctx, moment)
+//	defer state.Close()
+//
+// Readers ask what a Source or a State has, and never of which kind it is. So a new kind needs only a file here that implements the
+// interface kind, and a case in Find. advice.go has the remedy for each error.
+//
+// The package must not know flags, terminals or a running server.
+//
+// # Invariants
+//
+//   - Reading a source creates and changes nothing in its place.
+//   - No option is ignored. Find refuses one that the source cannot honour.
+//   - Where two stores or two histories could be meant, the package returns an error instead of a guess.
+//
+// A Source and a State are for one goroutine. The log of a State is safe for concurrent use.
 package source
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"slices"
 	"strings"
 
 	"filippo.io/age"
 
+	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // Options say which source is meant, and how to read it.
@@ -181,4 +211,185 @@ func (s *Source) SpanOf(state *State) (Span, error) {
 		}
 	}
 	return Span{}, ErrPruned
+}
+
+// Kind is a kind of source.
+type Kind int
+
+const (
+	// Snapshot is a file in etcd's format. It may be encrypted or packed with gzip.
+	Snapshot Kind = iota + 1
+	// Continuous is the continuous backup in a directory or a bucket.
+	Continuous
+)
+
+// MismatchError means that an option or a moment does not fit the source.
+type MismatchError string
+
+func (e MismatchError) Error() string { return string(e) }
+
+const errNoTimes = MismatchError("a snapshot has no times: give a revision")
+
+// Check returns a MismatchError if o.Kind rules out another option, or one of the moments. It reads nothing.
+func (o Options) Check(moments ...Moment) error {
+	switch {
+	case o.Kind == Continuous && o.Hash.SkipHash:
+		return MismatchError("--skip-hash-check is for a snapshot")
+	case o.Kind != Snapshot:
+		return nil
+	case o.Store != "":
+		return MismatchError("--backup-store is for a continuous backup, and the source is a snapshot")
+	case o.Timeline != "":
+		return MismatchError("--timeline is for a continuous backup, and the source is a snapshot")
+	case slices.ContainsFunc(moments, func(m Moment) bool { return !m.Time.IsZero() }):
+		return errNoTimes
+	}
+	return nil
+}
+
+// Find opens the source that o.Name stands for. A file or an object is a snapshot. A directory or a prefix stands for its continuous
+// backup, or for its newest snapshot if it has only snapshots.
+func Find(ctx context.Context, o Options) (*Source, error) {
+	switch d, err := o.at(); {
+	case err != nil:
+		return nil, err
+	case o.Kind == Snapshot:
+		return findSnapshot(ctx, o)
+	case o.Kind == Continuous:
+		return findInPlace(ctx, o)
+	case d.InBucket():
+		return findInBucket(ctx, d, o)
+	}
+	switch info, err := stat(o.Name); {
+	case err != nil:
+		return nil, err
+	case !info.IsDir():
+		return findSnapshot(ctx, o)
+	}
+	if _, err := os.Stat(datadir.MemberDir(o.Name)); err == nil && !IsBackup(o.Name) {
+		return nil, fmt.Errorf("%s is a data directory, and no backup: keelson migrate copies it", o.Name)
+	}
+	return findInPlace(ctx, o)
+}
+
+// IsBackup reports whether a name is the URL of a bucket, or a directory that has backups.
+func IsBackup(name string) bool {
+	if destination.IsURL(name) {
+		return true
+	}
+	entries, _ := os.ReadDir(name) // what cannot be read has no backups
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		_, isSnapshot := backup.Parse(e.Name())
+		return isSnapshot || e.Name() == "continuous"
+	})
+}
+
+// findInBucket tells an object from a prefix. The credentials may be good for only one of the two.
+func findInBucket(ctx context.Context, d destination.Destination, o Options) (*Source, error) {
+	whole, key := d.Object()
+	if key == "" {
+		return findInPlace(ctx, o)
+	}
+	if _, isSnapshot := backup.Parse(path.Base(key)); isSnapshot {
+		return findSnapshot(ctx, o)
+	}
+	bucket, err := whole.Open()
+	if err != nil {
+		return nil, err
+	}
+	first, unread := bucket.ReadObject(ctx, key, 0, 1)
+	if len(first) > 0 { // an empty object marks a folder
+		return findSnapshot(ctx, o)
+	}
+	s, err := findInPlace(ctx, o)
+	if unread == nil || errors.Is(unread, fs.ErrNotExist) || !errors.Is(err, archive.ErrNoBackup) || o.Store+o.Timeline != "" {
+		return s, err
+	}
+	// The first read may have met an outage, which the listing has outlasted.
+	if s, unread = findSnapshot(ctx, o); unread != nil {
+		return nil, errors.Join(unread, err)
+	}
+	return s, nil
+}
+
+func findInPlace(ctx context.Context, o Options) (*Source, error) {
+	place, err := OpenPlace(o)
+	if err != nil {
+		return nil, err
+	}
+	listed, err := archive.List(ctx, place)
+	if err != nil {
+		return nil, err
+	}
+	s, err := FromListing(listed, o)
+	if err == nil && o.Neighbours {
+		found, err := HistoriesIn(ctx, listed)
+		s.addNeighbours(s.Name, found, err)
+	}
+	if len(listed.Stores) > 0 || o.Kind == Continuous || o.Store+o.Timeline != "" {
+		return s, err
+	}
+	snapshots, unlisted := Snapshots(ctx, place)
+	switch {
+	case len(snapshots) == 0:
+		return nil, errors.Join(unlisted, err)
+	case len(listed.Strays) > 0:
+		return nil, fmt.Errorf("%w: %q may be the rest of a continuous backup", ErrWhichSnapshot, listed.Strays[0])
+	}
+	return newestSnapshot(ctx, place, snapshots, o)
+}
+
+// CheckName refuses a URL that has credentials. Call it before the name is printed.
+func CheckName(name string) error {
+	_, err := Options{Name: name}.at()
+	return err
+}
+
+// at returns where o.Name leads.
+func (o Options) at() (destination.Destination, error) {
+	d, err := destination.ParseSource(o.Name)
+	if err != nil {
+		return d, MismatchError(err.Error())
+	}
+	return d.With(o.Access), nil
+}
+
+// stat is os.Stat for the name of a source. Its error leaves out a URL of an unknown scheme, which may have a password.
+func stat(name string) (fs.FileInfo, error) {
+	info, err := os.Stat(name)
+	if url := destination.OnlyScheme(name); err != nil && url != "" {
+		return nil, MismatchError(url + " is not a source: give a snapshot file, a backup directory, or s3://BUCKET/PREFIX")
+	}
+	return info, err
+}
+
+// OpenPlace returns the place o.Name. It creates no directory. Reads from a bucket outlast an outage.
+func OpenPlace(o Options) (backup.Target, error) {
+	d, err := o.at()
+	if err != nil {
+		return nil, err
+	}
+	return d.OpenPatiently(o.warn)
+}
+
+// OpenPlaceOf returns the place that the source o.Name is, or in which a server has put it as a snapshot. It returns nil for another file.
+func OpenPlaceOf(o Options) (backup.Target, error) {
+	folder, file := path.Split(o.Name)
+	if _, isSnapshot := backup.Parse(file); isSnapshot {
+		o.Name = cmp.Or(folder, ".")
+	}
+	if !IsBackup(o.Name) {
+		return nil, nil
+	}
+	return OpenPlace(o)
+}
+
+// Snapshots lists the snapshots of a place, the oldest first. A missing directory has none.
+func Snapshots(ctx context.Context, place backup.Target) ([]backup.Backup, error) {
+	all, err := place.List(ctx)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("list the snapshots: %w", err)
+	}
+	backup.Sort(all)
+	return all, nil
 }

@@ -4,11 +4,20 @@
 package mounts
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
+	"time"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // Differ reports whether two paths are on different mounts. It follows symlinks. It returns false if the kernel does not tell.
@@ -34,4 +43,125 @@ func id(path string) string {
 		}
 	}
 	return ""
+}
+
+// Mount is a line of /proc/self/mountinfo.
+type Mount struct {
+	// Device identifies the file system. Unlike the device of a file, it is the same for all subvolumes of btrfs and all of an overlay.
+	Device string
+	// Root is the folder of that file system which appears at Point. It is "/" unless the mount is a bind mount or a subvolume.
+	Root, Point string
+}
+
+// Table says what is mounted, and what should be.
+type Table struct {
+	// Mounts has the later mounts last.
+	Mounts []Mount
+	// Wanted has the mount points of /etc/fstab.
+	Wanted []string
+}
+
+// ReadTable returns the table of this process. It is empty if the system does not tell.
+func ReadTable() Table {
+	mounted, _ := mountinfo.GetMounts(nil)
+	fstab, _ := os.ReadFile("/etc/fstab")
+	return NewTable(mounted, string(fstab))
+}
+
+// NewTable returns the table for the kernel's mounts and the text of /etc/fstab.
+func NewTable(mounted []*mountinfo.Info, fstab string) (t Table) {
+	for _, m := range mounted {
+		t.Mounts = append(t.Mounts, Mount{Device: fmt.Sprintf("%d:%d", m.Major, m.Minor), Root: m.Root, Point: m.Mountpoint})
+	}
+	for line := range strings.Lines(fstab) {
+		if f := strings.Fields(line); len(f) > 2 && !strings.HasPrefix(f[0], "#") && filepath.IsAbs(f[1]) {
+			t.Wanted = append(t.Wanted, filepath.Clean(unescape(f[1])))
+		}
+	}
+	return t
+}
+
+// unescape replaces the octal escapes of /etc/fstab, such as \040 for a space.
+func unescape(field string) string {
+	if text, err := strconv.Unquote(`"` + field + `"`); err == nil {
+		return text
+	}
+	return field
+}
+
+// Of returns the mount that has a path, which must be a result of Resolve. It returns the zero Mount if the table is empty.
+func (t Table) Of(path string) (found Mount) {
+	for _, m := range t.Mounts {
+		if Within(path, m.Point) && len(m.Point) >= len(found.Point) {
+			found = m
+		}
+	}
+	return found
+}
+
+// Has reports whether something is mounted at a point.
+func (t Table) Has(point string) bool {
+	return slices.ContainsFunc(t.Mounts, func(m Mount) bool { return m.Point == point })
+}
+
+// Within reports whether a clean, absolute path is dir or lies below it.
+func Within(path, dir string) bool { return dir == "/" || strings.HasPrefix(path+"/", dir+"/") }
+
+// Resolve returns an absolute path without symlinks. The end of the path need not exist.
+func Resolve(path string) string {
+	if abs, err := filepath.Abs(path); err == nil {
+		path = abs
+	}
+	if resolved, err := filepath.EvalSymlinks(path); err == nil {
+		return resolved
+	}
+	if parent := filepath.Dir(path); parent != path {
+		return filepath.Join(Resolve(parent), filepath.Base(path))
+	}
+	return path
+}
+
+// resolving has the paths for which a call of ResolveBriefly still waits. So a share that hangs holds only one thread for each.
+var resolving sync.Map
+
+// ResolveBriefly is like Resolve, but returns the path as it is if the file system does not respond within a second.
+func ResolveBriefly(path string) string {
+	type attempt struct {
+		done     chan struct{}
+		resolved string
+	}
+	found, running := resolving.LoadOrStore(path, &attempt{done: make(chan struct{})})
+	a := found.(*attempt)
+	if !running {
+		go func() {
+			a.resolved = Resolve(path)
+			resolving.Delete(path)
+			close(a.done)
+		}()
+	}
+	select {
+	case <-a.done:
+		return a.resolved
+	case <-time.After(time.Second):
+		return filepath.Clean(path)
+	}
+}
+
+// NearestExisting returns an absolute path, or its nearest parent that is not missing.
+func NearestExisting(path string) string {
+	for ; path != filepath.Dir(path); path = filepath.Dir(path) {
+		if _, err := os.Lstat(path); !errors.Is(err, os.ErrNotExist) {
+			break
+		}
+	}
+	return path
+}
+
+// InMemory reports whether a path is on tmpfs or ramfs. A simulated device counts as a disk, wherever it keeps its files.
+func InMemory(path string) bool {
+	var fs unix.Statfs_t
+	if disk.At(path) != nil || unix.Statfs(path, &fs) != nil {
+		return false
+	}
+	return uint32(fs.Type) == unix.TMPFS_MAGIC || uint32(fs.Type) == unix.RAMFS_MAGIC
 }

@@ -1,11 +1,16 @@
 package mounts
 
 import (
+	"cmp"
 	"errors"
 	"math"
 	"os"
 	"path/filepath"
 	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // A store needs free space in order to free space: a compaction is a write, and a deletion needs a journal. Two rules keep that space.
@@ -80,4 +85,37 @@ func (s Space) Ample() bool { return s.Free > 2*lowBytes }
 // Pause returns how long a growing store may wait before it measures the disk again.
 func (s Space) Pause() time.Duration {
 	return time.Duration(min(max(s.Free/fastestFill, 5), 10_000)) * time.Millisecond
+}
+
+// Room returns the bytes that a user without privileges may still write to the disk of a directory, and the disk's size.
+func Room(dir string) (free, total int64, err error) {
+	s, _, err := measure(dir)
+	return s.Free, s.Total, err
+}
+
+// ext4 keeps blocks for root. It also keeps 1/ext4OwnPart of the disk for itself, up to ext4OwnBlocks.
+const ext4Magic, ext4OwnPart, ext4OwnBlocks = 0xef53, 50, 4096
+
+// measure returns the space of a user without privileges, and how much more root may write.
+func measure(dir string) (s Space, forRoot int64, err error) {
+	if device := disk.At(dir); device != nil {
+		s.Free, s.Total = device.Room()
+		return s, 0, nil
+	}
+	var fs unix.Statfs_t
+	if err := unix.Statfs(dir, &fs); err != nil {
+		return s, 0, &os.PathError{Op: "statfs", Path: dir, Err: err}
+	}
+	block := int64(cmp.Or(fs.Frsize, fs.Bsize)) // Bsize is only the preferred size of a write
+	if fs.Type == ext4Magic {
+		forRoot = (int64(fs.Bfree-fs.Bavail) - min(int64(fs.Blocks)/ext4OwnPart, ext4OwnBlocks)) * block
+	}
+	return Space{int64(fs.Bavail) * block, int64(fs.Blocks) * block}, forRoot, nil
+}
+
+// OutOfInodes reports whether the file system of a path has too few inodes for the files of a start.
+func OutOfInodes(path string) bool {
+	const needed = 8
+	var fs unix.Statfs_t
+	return unix.Statfs(path, &fs) == nil && fs.Files > 0 && fs.Ffree < needed // some file systems count none
 }

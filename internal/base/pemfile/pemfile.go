@@ -1,3 +1,10 @@
+// Package pemfile reads certificates, keys and revocation lists.
+//
+// It takes what encoding/pem takes, also with a byte order mark. It accepts unrelated blocks, and OpenSSL's TRUSTED CERTIFICATE blocks.
+// It refuses a file that is readable only in part. The error for an unusable file says what the file contains and how to convert the file.
+// Errors and logs never contain key material.
+//
+// A File is read once, so its content cannot change between check and use. The package has no state.
 package pemfile
 
 import (
@@ -5,9 +12,11 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/asn1"
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"math/big"
 	"os"
 	"slices"
 	"strings"
@@ -215,3 +224,124 @@ func LoadKeyPair(certPath, keyPath string) (tls.Certificate, error) {
 	}
 	return KeyPair(cert, key)
 }
+
+// LoadBundle is like LoadKeyPair, but the key's certificate may be anywhere in its file. That certificate comes first in the result.
+func LoadBundle(certPath, keyPath string) (tls.Certificate, error) {
+	cert, err := Read(certPath)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	key, err := Read(keyPath)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	for i := range cert.blocks {
+		rotated := *cert
+		rotated.blocks = slices.Concat(cert.blocks[i:], cert.blocks[:i])
+		if pair, err := KeyPair(&rotated, key); err == nil {
+			return pair, nil
+		}
+	}
+	return KeyPair(cert, key)
+}
+
+// trust holds the allowed and rejected uses that OpenSSL appends to a TRUSTED CERTIFICATE (X509_CERT_AUX).
+type trust struct {
+	For     []asn1.ObjectIdentifier `asn1:"optional,omitempty"`
+	Against []asn1.ObjectIdentifier `asn1:"optional,omitempty,tag:0"`
+}
+
+// splitTrust returns a block's certificate without its trust data, and reports whether the certificate is trusted for the given use.
+// As in OpenSSL, a list of allowed uses excludes all other uses.
+func splitTrust(block *pem.Block, use x509.ExtKeyUsage) (der []byte, trusted bool) {
+	if block.Type != "TRUSTED CERTIFICATE" {
+		return block.Bytes, true
+	}
+	var cert asn1.RawValue
+	rest, err := asn1.Unmarshal(block.Bytes, &cert)
+	if err != nil {
+		return block.Bytes, true // package x509 rejects the malformed certificate later
+	}
+	if len(rest) == 0 {
+		return cert.FullBytes, true
+	}
+	var t trust
+	if _, err := asn1.Unmarshal(rest, &t); err != nil {
+		return cert.FullBytes, false
+	}
+	named := func(id asn1.ObjectIdentifier) bool { return id.Equal(anyUse()) || id.Equal(useID(use)) }
+	return cert.FullBytes, !slices.ContainsFunc(t.Against, named) && (t.For == nil || slices.ContainsFunc(t.For, named))
+}
+
+func anyUse() asn1.ObjectIdentifier { return asn1.ObjectIdentifier{2, 5, 29, 37, 0} }
+
+func useID(use x509.ExtKeyUsage) asn1.ObjectIdentifier {
+	switch use {
+	case x509.ExtKeyUsageServerAuth:
+		return asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 3, 1}
+	case x509.ExtKeyUsageClientAuth:
+		return asn1.ObjectIdentifier{1, 3, 6, 1, 5, 5, 7, 3, 2}
+	}
+	return anyUse()
+}
+
+// Revoked is a set of serial numbers of revoked certificates. Nil is the empty set.
+type Revoked map[string]bool
+
+// Has reports whether the certificate with this serial number is revoked.
+func (r Revoked) Has(serial *big.Int) bool { return r[string(serial.Bytes())] }
+
+// Revoked merges all revocation lists in the file. The file may also be a single list in DER, the format that etcd requires.
+func (f *File) Revoked() (Revoked, error) {
+	var lists [][]byte
+	if f.raw != nil {
+		lists = [][]byte{f.raw}
+	}
+	for _, block := range f.blocks {
+		if block.Type == "X509 CRL" {
+			lists = append(lists, block.Bytes)
+		}
+	}
+	if lists == nil {
+		return nil, f.missing("revocation list")
+	}
+	revoked := Revoked{}
+	for _, der := range lists {
+		list, err := x509.ParseRevocationList(der)
+		if err != nil {
+			return nil, fmt.Errorf("%s: revocation list: %w", f.path, err)
+		}
+		for _, entry := range list.RevokedCertificateEntries {
+			revoked[string(entry.SerialNumber.Bytes())] = true
+		}
+	}
+	return revoked, nil
+}
+
+// DescribeDistrust says why the verification of a certificate has failed. Unlike the error, the text never has the current time.
+// So a log can tell a repeated failure from a new one.
+func DescribeDistrust(err error) string {
+	if unknown, ok := errors.AsType[x509.UnknownAuthorityError](err); ok && unknown.Cert != nil {
+		return fmt.Sprintf("it is signed by an unknown CA, %q", unknown.Cert.Issuer)
+	}
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+		return fmt.Sprintf("%q has expired, or is not valid yet", invalid.Cert.Subject)
+	}
+	if name, ok := errors.AsType[x509.HostnameError](err); ok {
+		return "it lacks the name " + name.Host
+	}
+	return err.Error()
+}
+
+// ChangeError says why a server does not use TLS files that have changed.
+type ChangeError struct {
+	Err error
+	// Unused has the paths whose content differs from what the server uses. It is not empty. The other files are not at fault.
+	Unused []string
+	// CertFile and CAFile are the server's paths for its certificate and its trusted CAs. They may be "".
+	CertFile, CAFile string
+}
+
+func (e *ChangeError) Error() string { return e.Err.Error() }
+
+func (e *ChangeError) Unwrap() error { return e.Err }

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
@@ -280,4 +282,150 @@ func RunMigration(ctx context.Context, to display.Printer, o migrate.Options) er
 		out.proof(proof, time.Since(start))
 	}
 	return errors.Join(err, out.Err)
+}
+
+// defineHosted defines the flags that move a customer into a store of a host.
+func (c *migrateCommand) defineHosted(f *command.Flags) {
+	o := &c.opts
+	f.Own("--prefix PREFIX", "copy only the current keys under this prefix, with their revisions and leases. The user needs permissions only for this prefix", &o.Prefix)
+	f.Own("--new-prefix PREFIX", "the prefix that replaces --prefix in the target, such as /registry/", &o.NewPrefix)
+	f.Server("--admin-socket PATH", "for store:NAME: the host's private socket", &c.host.Socket)
+	f.Own("--to-host URL[,…]", "for store:NAME: the host's URLs, instead of its socket. Give an administrator's --to-cert and --to-key", &c.host.Endpoints)
+	f.Own("--replace", "for store:NAME: replace its keys and users. The host keeps the old data for a day", &o.Replace)
+}
+
+// checkHosted checks those flags, and completes c.host.
+func (c *migrateCommand) checkHosted(f *command.Flags) error {
+	o, h := &c.opts, &c.host
+	endpoints := h.Endpoints
+	h.Options = c.client.Options
+	h.Endpoints = endpoints
+	// An unset shell variable must not select the keys of all customers.
+	if f.Given("prefix") && o.Prefix == "" || f.Given("new-prefix") && o.NewPrefix == "" {
+		return errors.New("--prefix and --new-prefix must not be empty")
+	}
+	unused, why := []string{"admin-socket", "to-host", "replace"}, "is only for the target store:NAME"
+	if o.To.Kind == migrate.HostedStore {
+		unused = []string{"merge", "history", "renumber", "to-user", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"}
+		if why = "has no meaning for this target"; !f.Given("to-host") {
+			unused = append(unused, "to-cacert", "to-cert", "to-key")
+		}
+	}
+	if name := f.FirstGiven(unused...); name != "" {
+		return fmt.Errorf("--%s %s", name, why)
+	}
+	switch remote := f.Given("to-host"); {
+	case o.To.Kind != migrate.HostedStore:
+	case remote && f.Given("admin-socket"), !remote && h.Socket == "", remote && h.Endpoints == "":
+		return errors.New("say where the host is: give either --admin-socket, which is admin.sock in its data directory, or --to-host")
+	case remote && !(f.Given("to-cert") && f.Given("to-key")):
+		return errors.New("--to-host needs an administrator's --to-cert and --to-key")
+	case remote:
+		t := o.TargetClient
+		h.Socket = ""
+		h.CAFile, h.CertFile, h.KeyFile = t.CACert, t.Cert, t.Key
+	}
+	return nil
+}
+
+// migrateOutput prints the plan and the result of a migration.
+type migrateOutput struct {
+	display.Printer
+	from, to migrate.Place
+}
+
+// newMigrateOutput makes the migration of o report to the output.
+func newMigrateOutput(to display.Printer, o *migrate.Options) *migrateOutput {
+	out := &migrateOutput{Printer: to, from: o.From, to: o.To}
+	o.Plan, o.Lost, o.Progress = out.plan, out.lost, out.Bar.Meter(display.Count)
+	o.Logger = slog.New(slog.DiscardHandler)
+	return out
+}
+
+func (o *migrateOutput) plan(p migrate.Plan) {
+	s := p.Source
+	lines := []string{
+		fmt.Sprintf("from  %v: revision %d, %s, %s, %s (%s), %s, %s, %s",
+			o.from, s.Revision, display.CompactedAt(s.Compact), units.Count(s.Keys, "key"), units.Count(s.Rows, "change"), units.Count(s.Bytes, "byte"),
+			units.Count(s.Leases, "lease"), units.Count(s.Users, "user"), units.Count(s.Roles, "role")),
+		fmt.Sprintf("to    %v", o.to),
+	}
+	for _, part := range []struct {
+		name  string
+		texts []string
+	}{{"kept", p.Kept}, {"LOST", p.Lost}, {"note", p.Notes}} {
+		for _, text := range part.texts {
+			lines = append(lines, part.name+"  "+text)
+		}
+	}
+	o.Print(map[string]migrate.Plan{"plan": p}, lines...)
+}
+
+// lost prints a warning about data loss that was discovered after the plan was printed.
+func (o *migrateOutput) lost(text string) {
+	o.Print(map[string]string{"lost": text}, "LOST  "+text)
+}
+
+func (o *migrateOutput) proof(p migrate.Proof, took time.Duration) {
+	verdict := "equal"
+	if p.Source != p.Target {
+		verdict = "DIFFERENT"
+	}
+	line := func(name string, d migrate.Digest) string {
+		revision := ""
+		if d.Revision > 0 {
+			revision = fmt.Sprintf("revision %d, ", d.Revision)
+		}
+		return fmt.Sprintf("%s  %s%s, %s, sha256 %s", name, revision, units.Count(d.Rows, "row"), units.Count(d.Keys, "key"), d.Hash)
+	}
+	hashkv := ""
+	if p.HashKV != 0 {
+		hashkv = fmt.Sprintf(", hashkv %d", p.HashKV)
+	}
+	others := ""
+	if p.Others > 0 {
+		others = "; the target has " + units.Count(p.Others, "other key")
+	}
+	o.Print(map[string]migrate.Proof{"proof": p},
+		line("source", p.Source), line("target", p.Target)+hashkv, fmt.Sprintf("%s: %s%s (%v)", verdict, p.Of, others, took.Round(time.Millisecond)))
+}
+
+// comparison prints the result of --check, with a line for each key that does not match.
+func (o *migrateOutput) comparison(found *migrate.Comparison) {
+	lines := []string{
+		fmt.Sprintf("source   %v: revision %d, %s", o.from, found.Revision, units.Count(found.Keys, "key")),
+		fmt.Sprintf("store    %v: revision %d, %s", o.to, found.Current, display.CompactedAt(found.Compact)),
+	}
+	for _, text := range found.Notes {
+		lines = append(lines, "note     "+text)
+	}
+	if found.Renewed {
+		lines = append(lines, "note     the store's revisions differ from the source's, so only values are compared")
+	}
+	for _, part := range []struct {
+		name string
+		keys []string
+	}{{"MISSING", found.Missing}, {"DIFFERS", found.Different}, {"EXTRA", found.Extra}, {"HIDDEN ", found.Hidden}, {"unknown", found.Unknown}} {
+		for _, key := range part.keys {
+			lines = append(lines, fmt.Sprintf("%s  %q", part.name, key))
+		}
+	}
+	summary := fmt.Sprintf("%s equal; %s changed since the migration", units.Agree(found.Equal, "key is", "keys are"), units.Agree(found.Changed, "has", "have"))
+	if found.Changed > 0 {
+		summary += ", and cannot be compared"
+	}
+	lines = append(lines, summary)
+	if n := len(found.Hidden); n > 0 {
+		lines = append(lines, units.Agree(n, "key is", "keys are")+" hidden by an index of the source and missing in the store: a migration by an older Keelson missed such keys")
+	}
+	if n := len(found.Unknown); n > 0 {
+		lines = append(lines, units.Agree(n, "key is", "keys are")+" unknown: the store lacks the key or its value, and its history no longer shows whether it arrived")
+	}
+	if n := found.Restored; n > 0 {
+		lines = append(lines, units.Agree(n, "key was", "keys were")+" created later with the same value")
+	}
+	if found.Equal+found.Changed+found.Restored == found.Keys && len(found.Extra) == 0 {
+		lines = append(lines, "complete: every key of the source arrived in the store, or was created there later")
+	}
+	o.Print(map[string]*migrate.Comparison{"check": found}, lines...)
 }

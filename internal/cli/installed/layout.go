@@ -1,3 +1,17 @@
+// Package installed knows where the settings and the files of an installed server are, and controls its systemd service. It also decides
+// what the next start of that service would do. It knows no particular command. Package resolve decides when its settings count.
+//
+// There are two layouts. That of the package is in deploy/systemd and deploy/package. With --dir, one directory has everything, and the
+// user runs the server.
+//
+//   - The settings are those with which the service would start now. systemd is asked for the unit, so drop-ins count. The files of
+//     variables are read as systemd reads them. Package config then decides, so a configuration file turns the variables off.
+//   - A unit that cannot be followed is refused. Nothing is guessed.
+//   - Nothing comes from the caller's own variables.
+//   - The machine is reached only through Program.Root, Program.Systemctl and Program.Journalctl. A Program without them has no package,
+//     so a test cannot touch the machine on which it runs.
+//
+// A Layout keeps no state, and is safe for concurrent use.
 package installed
 
 import (
@@ -5,12 +19,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/user"
 	"path/filepath"
 	"strconv"
 	"syscall"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/status/condition"
 )
@@ -161,4 +178,52 @@ func lookUpOwner(name, group string) (uid, gid int, err error) {
 func ownerOf(info os.FileInfo) (uid, gid int) {
 	stat := info.Sys().(*syscall.Stat_t)
 	return int(stat.Uid), int(stat.Gid)
+}
+
+// MakeDir creates a private directory for the server, unless the path exists. The directory never has its name without its owner.
+func (p *Layout) MakeDir(path string) error {
+	if !missing(path) {
+		return syncdir.Path(path)
+	}
+	uid, gid, err := p.Owner()
+	if err != nil {
+		return err
+	}
+	parent := filepath.Dir(path)
+	if err := MakeParents(parent); err != nil {
+		return err
+	}
+	temp, err := os.MkdirTemp(parent, ".keelson-new-")
+	if err != nil {
+		return err
+	}
+	if uid != os.Geteuid() {
+		err = os.Lchown(temp, uid, gid)
+	}
+	if err == nil {
+		err = disk.RenameFile(temp, path)
+	}
+	if err != nil {
+		return errors.Join(fmt.Errorf("create %s for the user with ID %d: %w", path, uid, err), os.Remove(temp))
+	}
+	return syncdir.Path(path)
+}
+
+// MakeParents creates directories that the server can pass, whatever the umask is.
+func MakeParents(dir string) error {
+	if !missing(dir) {
+		return syncdir.Path(dir)
+	}
+	if err := MakeParents(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	if err := syncdir.Mkdir(dir); err != nil {
+		return err
+	}
+	return os.Chmod(dir, 0o755)
+}
+
+func missing(path string) bool {
+	_, err := os.Lstat(path)
+	return errors.Is(err, fs.ErrNotExist)
 }

@@ -1,3 +1,4 @@
+// Package keycmd has the commands that read, write, count and limit the keys of a running store.
 package keycmd
 
 import (

@@ -153,3 +153,73 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 			"Then run keelson status, which says how to bring back or replace the other members.\n"+
 			"If this data is from before a keelson member resize, run that command again")
 }
+
+// MemberAccept is "keelson member accept".
+var MemberAccept = &command.Command{
+	Name:    "member accept",
+	Summary: "Accept a loss: let a superseded member discard its data and rejoin, or clear writes_lost.",
+	Examples: [2]string{
+		"keelson member accept --local --dry-run",
+		"keelson member accept --data-dir /var/lib/keelson",
+	},
+	Usage: []string{"[--local | --data-dir DIR] [--dry-run]"},
+	Details: `A member is superseded if its history has diverged from the cluster's, so that it may have writes that the cluster
+lacks. The member's log says so. Run the command on that member's machine, while its server is running. In Kubernetes:
+
+  kubectl exec POD -- keelson member accept
+
+The command also discards a server's data if that server reports the condition damaged_member.
+
+The server renames its directory "member" to "member.removed", and rejoins the cluster. It refuses if none of its peers has a
+leader. To keep this server's data instead, see 'keelson member recover'.
+
+If the server has the condition writes_lost, the command only clears that condition, and changes no data.
+
+The command needs write permission on the data directory. It needs no password.`,
+	NewRunner: func() command.Runner { return new(memberAcceptCommand) },
+}
+
+type memberAcceptCommand struct{ memberOrder }
+
+func (o *memberAcceptCommand) Run(ctx context.Context, p *command.Program, _ []string) error {
+	if found, err := o.acceptLostWrites(p); found || err != nil {
+		return err
+	}
+	if o.dryRun {
+		return o.preview(ctx, p, datadir.Accept, "This would set its data aside in member.removed, and discard the writes that only it has.")
+	}
+	switch err := o.call(ctx, p.Flags, datadir.Accept.Give); {
+	case errors.Is(err, datadir.ErrNoServer):
+		return fmt.Errorf("%w.\nRun the command on the machine of the server whose log has the condition superseded or damaged_member, while that server runs", err)
+	case err != nil:
+		return err
+	}
+	return p.Result(map[string]any{"changed": true},
+		"the server discards its history. It sets its data aside in member.removed, and joins the cluster.\n"+
+			"Follow that in its log, or with keelson member list")
+}
+
+// acceptLostWrites ends writes_lost, and reports whether the member had that condition. This gives up no data, so it comes first.
+// The server need not run.
+func (o *memberAcceptCommand) acceptLostWrites(p *command.Program) (found bool, _ error) {
+	err := resolve.For(p.Flags).InDataDir(o.dataDir, func(dir string) error {
+		there, _ := datadir.Exists(datadir.Lost.In(dir)) // the order reports a directory that is out of reach
+		if found = there && dir != ""; !found {
+			return nil
+		}
+		return o.endLoss(p, dir)
+	})
+	return found, err
+}
+
+func (o *memberAcceptCommand) endLoss(p *command.Program, dir string) error {
+	if o.dryRun {
+		return p.Result(map[string]any{"changed": false, "state": "the Raft log has lost acknowledged writes"},
+			"The Raft log has lost acknowledged writes. This would clear the condition writes_lost, and leave the data unchanged. Nothing was changed.")
+	}
+	if err := datadir.Remove(datadir.Lost.In(dir)); err != nil {
+		return err
+	}
+	return p.Result(map[string]any{"changed": true}, "the condition writes_lost is cleared, and the data is unchanged.\n"+
+		"If the member is also superseded or damaged, repeat the command to discard its data")
+}

@@ -5,15 +5,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
+	"text/tabwriter"
 
+	"github.com/keelson-io/keelson/internal/backup/history"
 	"github.com/keelson-io/keelson/internal/backup/rewind"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/flaggroup"
 	"github.com/keelson-io/keelson/internal/cli/resolve"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 )
 
 // Rewind is "keelson rewind".
@@ -186,4 +192,209 @@ func (c *rewindCommand) Run(ctx context.Context, p *command.Program, args []stri
 		p.Note(fmt.Sprintf("Revision %d deleted %s. To bring that back too, use --to %d.", revision, printable.Name(plan.JustDeleted), revision-1))
 	}
 	return errors.Join(err, out.err)
+}
+
+// maxListed is the number of keys above which the text has a summary instead of a line for each key.
+const maxListed = 200
+
+// rewindOutput is the rewind.Observer that prints the plan and the result, as text or JSON.
+type rewindOutput struct {
+	program *command.Program
+	list    bool // print every key
+	meter   func(step string, done, total int64)
+	err     error
+
+	groups *rewindGroups
+	lines  int      // the number of lines that the plan has
+	held   []string // its first maxListed lines
+	late   int      // the number of keys that appeared after the plan was made
+}
+
+// print prints v as JSON unless it is nil, or the line unless it is empty.
+func (o *rewindOutput) print(v any, line string) {
+	if json := o.program.WantsJSON(); json && v != nil || !json && line != "" {
+		o.err = cmp.Or(o.err, o.program.Result(v, line))
+	}
+}
+
+func (o *rewindOutput) Progress(step string, done, total int64) { o.meter(step, done, total) }
+
+func (o *rewindOutput) Note(text string) { o.program.Note(text) }
+
+func (o *rewindOutput) Begin(t rewind.Target) {
+	moment := fmt.Sprint("revision ", t.Revision)
+	if t.UnixMs != 0 {
+		moment += ", of " + display.Time(t.UnixMs)
+	}
+	if t.In != "" {
+		moment += ", in the " + t.In
+	}
+	o.print(nil, fmt.Sprintf("%s as of %s; the current revision is %d", printable.Name(o.groups.prefix), moment, t.Current))
+}
+
+// rewindJSON is the format of a key with --json.
+type rewindJSON struct {
+	What rewind.Action `json:"what"`
+	Key  string        `json:"key"`
+	// KeyBytes is set if the key is not printable.
+	KeyBytes []byte `json:"key_base64,omitempty"`
+	// Then and Now are the key's earlier and current mod revisions. 0 means that the key is absent.
+	// For a conflict, Then is the mod revision that the transaction expected.
+	Then  int64  `json:"then"`
+	Now   int64  `json:"now"`
+	Time  string `json:"time,omitempty"`
+	Bytes int    `json:"bytes"`
+	// Terminating is set if the written value has a deletionTimestamp.
+	Terminating bool `json:"terminating,omitempty"`
+}
+
+func (o *rewindOutput) Step(s *rewind.Step) {
+	j := &rewindJSON{What: s.Action, Key: string(s.Key), KeyBytes: printable.BinaryKey(s.Key), Then: s.Then, Now: s.Now, Bytes: s.Size}
+	line := fmt.Sprintf("%-13s  %s", s.Action, printable.Name(j.Key))
+	if s.Then != 0 {
+		j.Time = display.Time(s.UnixMs)
+		line += fmt.Sprintf("  (%s of revision %d, %s)", units.Count(j.Bytes, "byte"), j.Then, j.Time)
+	}
+	if j.Terminating = s.Terminating; s.Terminating {
+		line += "  terminating"
+	}
+	switch s.Action {
+	case rewind.AsItWas, rewind.NewerKept:
+		line = ""
+	case rewind.LeftAlone:
+		line += fmt.Sprintf("  its lease %x no longer exists", s.Lease)
+	}
+	if o.program.WantsJSON() || o.list || line == "" {
+		o.print(j, line)
+		return
+	}
+	o.groups.add(j.Key, s.Action)
+	if o.lines++; o.lines <= maxListed {
+		o.held = append(o.held, line)
+	}
+}
+
+// endPlan prints the lines that Step has held back, or their summary.
+func (o *rewindOutput) endPlan() {
+	if o.lines > maxListed {
+		o.print(nil, fmt.Sprintf("%s\n--list prints each of these %d keys.", o.groups, o.lines))
+		return
+	}
+	for _, line := range o.held {
+		o.print(nil, line)
+	}
+}
+
+func (o *rewindOutput) Conflict(s *rewind.Step, now int64) {
+	j := &rewindJSON{What: "conflict", Key: string(s.Key), KeyBytes: printable.BinaryKey(s.Key), Then: s.Now, Now: now}
+	o.print(j, fmt.Sprintf("%-13s  %s  (now at revision %d, expected %d)", j.What, printable.Name(j.Key), now, j.Then))
+}
+
+// Appeared reports a missing key that somebody else has created since the plan was made.
+func (o *rewindOutput) Appeared(s *rewind.Step, now int64) {
+	j := &rewindJSON{What: rewind.NewerKept, Key: string(s.Key), KeyBytes: printable.BinaryKey(s.Key), Then: s.Then, Now: now, Bytes: s.Size}
+	line := fmt.Sprintf("%-13s  %s  (somebody created it meanwhile, and it is at revision %d)", j.What, printable.Name(j.Key), now)
+	if o.late++; o.late > maxListed && !o.list {
+		line = ""
+	}
+	o.print(j, line)
+}
+
+func (o *rewindOutput) summary(plan *rewind.Plan) {
+	s := &plan.Summary
+	line := fmt.Sprintf("%d created again, %d changed back, %d deleted, %d left alone, %d as they were", s.Created, s.Changed, s.Deleted, s.LeftAlone, s.Same)
+	if s.Kept > 0 {
+		line += fmt.Sprintf(", %d newer kept", s.Kept)
+	}
+	switch {
+	case s.Keys == 0 && !s.Applied:
+		line += "; there is nothing to do"
+	case s.Applied && s.Terminating > 0:
+		line += fmt.Sprintf("; wrote %s in %s, but Kubernetes will delete %s again: %s",
+			units.Count(s.Keys, "key"), units.Count(s.Transactions, "transaction"), units.Count(s.Terminating, "key"), plan.Advice)
+	case plan.Futile:
+		line += "; Kubernetes would delete all that this brings back: " + plan.Advice
+	case s.Applied:
+		line += fmt.Sprintf("; done for %s in %s", units.Count(s.Keys, "key"), units.Count(s.Transactions, "transaction"))
+	default:
+		if s.Terminating > 0 {
+			line = fmt.Sprintf("Kubernetes would delete %s again: %s\n%s", units.Count(s.Terminating, "key"), plan.Advice, line)
+		}
+		line += fmt.Sprintf("; this takes %s. Nothing has been changed yet: %s --apply does it.", units.Count(s.Transactions, "transaction"), s.Flags())
+	}
+	o.print(s, line)
+}
+
+// maxGroupRows is the length of a table of the summary. One more row adds up the smaller groups.
+const maxGroupRows = 20
+
+// rewindGroups counts the actions of a plan for the summary. It groups the keys of Kubernetes by resource and by namespace.
+// It groups other keys by the next part of their path.
+type rewindGroups struct {
+	prefix, registry                string
+	resources, namespaces, prefixes groupTable
+}
+
+type groupTable map[string]*rewind.Counts
+
+func newRewindGroups(keys history.Keys) *rewindGroups {
+	g := &rewindGroups{prefix: keys.Prefix, registry: keyspace.Registry, resources: groupTable{}, namespaces: groupTable{}, prefixes: groupTable{}}
+	if keys.Namespace != "" {
+		g.registry = keys.Prefix
+	}
+	return g
+}
+
+func (g *rewindGroups) add(key string, action rewind.Action) {
+	if rest, ok := strings.CutPrefix(key, g.registry); ok {
+		resource, namespace := keyspace.Place(rest)
+		g.resources.add(resource, action)
+		g.namespaces.add(cmp.Or(namespace, "(none)"), action)
+		return
+	}
+	rest := strings.TrimLeft(key[min(len(g.prefix), len(key)):], "/")
+	if part, _, ok := strings.Cut(rest, "/"); ok {
+		rest = rest[len(part)+1:]
+	}
+	g.prefixes.add(key[:len(key)-len(rest)], action)
+}
+
+func (t groupTable) add(name string, action rewind.Action) {
+	if t[name] == nil {
+		t[strings.Clone(name)] = new(rewind.Counts)
+	}
+	t[name].Add(action)
+}
+
+func (g *rewindGroups) String() string {
+	return g.resources.text("RESOURCE") + g.namespaces.text("NAMESPACE") + g.prefixes.text("PREFIX")
+}
+
+// text returns the table after an empty line, with the largest group first.
+func (t groupTable) text(title string) string {
+	if len(t) == 0 {
+		return ""
+	}
+	total := func(n *rewind.Counts) int { return n.Created + n.Changed + n.Deleted + n.LeftAlone }
+	names := slices.SortedFunc(maps.Keys(t), func(a, b string) int { return cmp.Or(total(t[b])-total(t[a]), cmp.Compare(a, b)) })
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', tabwriter.AlignRight)
+	fmt.Fprintf(w, "\nCREATED AGAIN\tCHANGED BACK\tDELETED\tLEFT ALONE\t  %s\n", title)
+	row := func(n *rewind.Counts, name string) {
+		fmt.Fprintf(w, "%d\t%d\t%d\t%d\t  %s\n", n.Created, n.Changed, n.Deleted, n.LeftAlone, name)
+	}
+	var rest rewind.Counts
+	for i, name := range names {
+		n := t[name]
+		if i < maxGroupRows {
+			row(n, printable.Name(name))
+			continue
+		}
+		rest.Created, rest.Changed, rest.Deleted, rest.LeftAlone = rest.Created+n.Created, rest.Changed+n.Changed, rest.Deleted+n.Deleted, rest.LeftAlone+n.LeftAlone
+	}
+	if len(names) > maxGroupRows {
+		row(&rest, "("+units.Count(len(names)-maxGroupRows, "other")+")")
+	}
+	_ = w.Flush() // a strings.Builder does not fail
+	return b.String()
 }

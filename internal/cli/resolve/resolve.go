@@ -30,7 +30,7 @@
 // # What a running server may make the caller do
 //
 // The caller is often root, and any process can create an info file. So the package trusts only some processes (search.go), connects
-// only to their own sockets (tcp.go), and opens the files that they name with their permissions (server_files.go). The server grants
+// only to their own sockets (server.go), and opens the files that they name with their permissions (server_files.go). The server grants
 // nothing. The caller is an ordinary client, with credentials from files that it may read.
 package resolve
 

@@ -1,3 +1,4 @@
+// Package servecmd has the commands that run a server, and sets up their logs.
 package servecmd
 
 import (
@@ -7,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -17,8 +19,11 @@ import (
 	_ "github.com/keelson-io/keelson/embed/tracing" // for --enable-distributed-tracing
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/memlimit"
+	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/cli/command"
+	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/internal/host"
 	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/node/selfcheck"
@@ -210,3 +215,96 @@ func spareProcessor(environ []string) {
 
 // stopSampling turns the profile of the heap off. It writes a global, and a test runs several servers in one process.
 var stopSampling = sync.OnceFunc(func() { runtime.MemProfileRate = 0 })
+
+// Host is "keelson host".
+var Host = &command.Command{
+	Name:    "host",
+	Brief:   "run many stores on a port",
+	Summary: "Serve many stores on one port.",
+	Examples: [2]string{
+		"keelson host --listen-client-urls https://0.0.0.0:2379 --cert-file tls.crt --key-file tls.key",
+		"keelson host --config-file /etc/keelson/host.yaml",
+	},
+	Usage: []string{
+		"--data-dir DIR --listen-client-urls URLS --cert-file FILE --key-file FILE [flags]",
+		"--datastore URL --listen-client-urls URLS --cert-file FILE --key-file FILE [flags]",
+	},
+	Details: `A host is one process that serves many stores. Each store behaves like a separate etcd cluster, and a client's
+certificate determines which store the client reaches. With --data-dir, each store is a directory. With --datastore, each store is
+a schema in Postgres, and several hosts can serve the same stores. Create stores with 'keelson store'.
+
+A host accepts the flags of a server ('keelson serve --help'), and applies them to every store. It refuses to start with a flag
+that it cannot support.`,
+	Foreign: &command.ForeignLine{Run: serveHost, Sections: hostFlags},
+}
+
+func hostFlags() []*command.Section {
+	return []*command.Section{{Title: "Flags for a host", Rows: []command.FlagHelp{
+		{Syntax: "--trusted-ca-file FILE", Text: "the CAs for the clients that a store admits by --client-name"},
+		{Syntax: "--admin-socket PATH", Text: "the socket for 'keelson store'; admin.sock in --data-dir if not given"},
+		{Syntax: "--admin-ca-file FILE", Text: "the CAs for administrators, who may then use the client URLs"},
+		{Syntax: "--idle-time DURATION", Text: "how long a store without connections stays loaded; 5m if not given"},
+		{Syntax: "--datastore-connections N", Text: "maximum connections to Postgres, for all stores; 30 if not given"},
+		{Syntax: "--listen-metrics-urls URLS", Text: "the host's /metrics, /livez and /readyz"},
+	}}}
+}
+
+func serveHost(ctx context.Context, p *command.Program, args []string) error {
+	in := config.Input{Args: args, Environ: p.Environ, Host: true}
+	return runServer(ctx, p, in, func(opts config.Options, logger *slog.Logger) (service, error) {
+		return host.Open(ctx, opts, process.Host{Logger: logger, OwnsProcess: true})
+	})
+}
+
+// Version is "keelson version".
+var Version = &command.Command{
+	Name:    "version",
+	Brief:   "print the versions",
+	Summary: "Print the version of Keelson, and the etcd version that it is compatible with.",
+	Examples: [2]string{
+		"keelson version",
+		"keelson version -w json",
+	},
+	Usage:     []string{"[flags]"},
+	MaxArgs:   command.AnyNumber,
+	NewRunner: func() command.Runner { return new(versionCommand) },
+}
+
+type versionCommand struct{}
+
+func (versionCommand) Define(f *command.Flags) { f.Output("one object") }
+
+func (versionCommand) Run(_ context.Context, p *command.Program, _ []string) error {
+	if !p.WantsJSON() {
+		return config.Version(p.Stdout, build())
+	}
+	return display.WriteJSON(p.Stdout, map[string]string{
+		"keelson": version(), "etcd": config.EtcdVersion(), "commit": commit(), "go": runtime.Version(), "os": runtime.GOOS, "arch": runtime.GOARCH,
+	})
+}
+
+func build() config.Build { return config.Build{Version: version(), Commit: commit()} }
+
+// version returns Keelson's version, and marks a build with uncommitted changes as the Go tool does.
+func version() string {
+	if buildSetting("vcs.modified") == "true" {
+		return release.Version() + "+dirty"
+	}
+	return release.Version()
+}
+
+// commit returns the commit that the binary was built from, if the Go tool recorded it.
+func commit() string { return buildSetting("vcs.revision") }
+
+func buildSetting(key string) string {
+	info, _ := debug.ReadBuildInfo()
+	if info == nil {
+		return ""
+	}
+	for _, s := range info.Settings {
+		if s.Key == key {
+			return s.Value
+		}
+	}
+	return ""
+}

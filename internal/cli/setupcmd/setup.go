@@ -1,3 +1,17 @@
+// Package setupcmd has "keelson init" and "keelson join". Both plan a server, check everything, write its files, start it, and show its
+// status. It restores and migrates through the same functions as those commands, and shows the status by running that command.
+//
+//   - The checks come before the first change. They run with the user, the variables and the files that the service will have. Only join
+//     writes something earlier: it needs the machine's keys to get the cluster's settings.
+//   - The settings are first written as a draft, keelson.yaml.unfinished, so the service cannot start on a part of the work.
+//   - The text of the settings identifies a run. Its comments name what no setting does, such as the source of the data. A run that
+//     would write the same text continues the earlier one. Any other is refused. Each step can be repeated.
+//   - No data, settings or credentials are overwritten.
+//   - A secret is only in a file of its own, which only the service can read. It is never in keelson.yaml, in the output, or in
+//     a temporary directory.
+//
+// A lock on the directory of the settings keeps two runs apart. The checks change the effective user of the whole process for a moment,
+// so no other command may run in it meanwhile.
 package setupcmd
 
 import (
@@ -5,15 +19,24 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
+	"os/user"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
+	"syscall"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/cli/command"
 	"github.com/keelson-io/keelson/internal/cli/display"
 	"github.com/keelson-io/keelson/internal/cli/installed"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/migrate"
 	"github.com/keelson-io/keelson/server/config"
 )
@@ -161,4 +184,184 @@ func (s *setup) run(ctx context.Context, c *command.Command, stdout io.Writer, a
 		return strings.HasPrefix(entry, "KEELSON_") || strings.HasPrefix(entry, "ETCD_") || strings.HasPrefix(entry, "ETCDCTL_")
 	})
 	return c.Run(ctx, &p, args)
+}
+
+// The code below knows what the service may do.
+
+// account is the user and the group of the server.
+type account struct{ uid, gid int }
+
+func (a account) String() string {
+	id := strconv.Itoa(a.uid)
+	if u, err := user.LookupId(id); err == nil {
+		return fmt.Sprintf("the user %s (ID %s)", u.Username, id)
+	}
+	return "the user with ID " + id
+}
+
+// isOther reports whether the caller is root, and the server is not.
+func (a account) isOther() bool { return a.uid != os.Geteuid() }
+
+// act calls fn with the permissions of the account. So access lists and file servers decide as they will for the service.
+func (a account) act(fn func() error) (err error) {
+	if !a.isOther() {
+		return fn()
+	}
+	uid, gid := os.Geteuid(), os.Getegid()
+	groups, err := syscall.Getgroups()
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, syscall.Seteuid(uid), syscall.Setegid(gid), syscall.Setgroups(groups)) }()
+	if err := errors.Join(syscall.Setgroups(a.groups()), syscall.Setegid(a.gid), syscall.Seteuid(a.uid)); err != nil {
+		return fmt.Errorf("act as %v: %w", a, err)
+	}
+	return fn()
+}
+
+func (a account) groups() []int {
+	groups := []int{a.gid}
+	if u, err := user.LookupId(strconv.Itoa(a.uid)); err == nil {
+		ids, _ := u.GroupIds() // the user's own group remains
+		for _, id := range ids {
+			if n, err := strconv.Atoi(id); err == nil {
+				groups = append(groups, n)
+			}
+		}
+	}
+	return groups
+}
+
+// give makes the account the owner of a path.
+func (a account) give(path string) error {
+	if !a.isOther() {
+		return nil
+	}
+	return os.Lchown(path, a.uid, a.gid)
+}
+
+// serviceCanRead reports whether the service can read a file for as long as it runs.
+func (s *setup) serviceCanRead(path string) bool {
+	info, err := os.Stat(path)
+	if err != nil || !info.Mode().IsRegular() || mounts.Within(path, "/dev") || mounts.Within(path, "/proc") {
+		return false
+	}
+	if b := s.sandbox.BarrierTo(path); b != nil && b.Hides {
+		return false
+	}
+	return s.service.act(func() error {
+		f, err := os.Open(path)
+		if err != nil {
+			return err
+		}
+		return f.Close()
+	}) == nil
+}
+
+// The code below makes the changes. It writes a draft of the settings, points keelson.env at the missing keelson.yaml, and gives the draft
+// that name last. After a crash between those steps the service fails to start, and so never serves from half a setup.
+
+// lock creates the server's directories, and keeps other runs out until unlock is called.
+func (s *setup) lock(ctx context.Context) (unlock func(), _ error) {
+	if s.place.UnderSystemd {
+		if err := installed.MakeParents(s.place.SettingsDir); err != nil {
+			return nil, err
+		}
+	}
+	if err := s.place.MakeDir(s.place.StateDir); err != nil {
+		return nil, err
+	}
+	dir, err := os.Open(s.place.SettingsDir)
+	if err != nil {
+		return nil, err
+	}
+	unlock = func() { _ = disk.Locked{File: dir}.Close() } // it was only read
+	checked := s.earlier
+	if errors.Is(syscall.Flock(int(dir.Fd()), syscall.LOCK_EX|syscall.LOCK_NB), syscall.EWOULDBLOCK) { // some file systems have no locks
+		err = errors.New("another keelson init or keelson join is running here: wait for it to finish")
+	} else if err = s.findEarlierRun(ctx); err == nil && s.earlier != checked {
+		err = errors.New("another keelson init or keelson join has run during the checks: run this command again")
+	}
+	if err == nil && s.place.UnderSystemd {
+		err = s.service.give(s.place.StateDir) // as systemd would at the start
+	}
+	if err == nil {
+		err = s.place.MakeDir(s.place.PKIDir)
+	}
+	if err != nil {
+		unlock()
+		return nil, err
+	}
+	return unlock, nil
+}
+
+// writeDraft writes the draft, keelson.env and the secrets.
+func (s *setup) writeDraft() error {
+	if err := writePublic(s.draftFile(), s.file.text(s.place.SettingsDir)); err != nil {
+		return err
+	}
+	if err := s.pointService(); err != nil {
+		return err
+	}
+	for name, content := range s.secrets { // checkSecrets has compared those that exist
+		if err := writeFile(filepath.Join(s.place.SettingsDir, name), content, s.service); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// pointService replaces the package's keelson.env.
+func (s *setup) pointService() (err error) {
+	if s.usesConfigFile() {
+		return nil
+	}
+	path := s.place.ConfigFile
+	if !plainText.MatchString(path) {
+		path = strconv.Quote(path)
+	}
+	text := "# The settings are in keelson.yaml. Keep this file: without it the service does not find them, and refuses to start.\n" +
+		"ETCD_CONFIG_FILE=" + path + "\n" +
+		"# keelson.yaml has these two, which the unit sets.\n" +
+		"ETCD_NAME=\nETCD_DATA_DIR=\n"
+	readable := func(f *os.File) error { return errors.Join(f.Chown(-1, s.service.gid), f.Chmod(0o640)) } // the server tests its next start
+	if err := replace(s.place.EnvFile, []byte(text), readable); err != nil {
+		return err
+	}
+	if s.launch, err = s.place.Launch(); err == nil && !s.usesConfigFile() {
+		return fmt.Errorf("keelson.service does not read %s, so it would ignore its settings: remove the unit's changes, which systemctl cat keelson shows", s.place.EnvFile)
+	}
+	return err
+}
+
+// commit lets the server start.
+func (s *setup) commit() error { return datadir.Rename(s.draftFile(), s.place.ConfigFile) }
+
+// writeFile replaces a file durably. Only its owner can read it.
+func writeFile(path string, content []byte, owner account) error {
+	return replace(path, content, func(f *os.File) error { return f.Chown(owner.uid, -1) })
+}
+
+// writePublic is like writeFile for a file of the caller that all may read.
+func writePublic(path, text string) error {
+	return replace(path, []byte(text), func(f *os.File) error { return f.Chmod(0o644) })
+}
+
+func replace(path string, content []byte, setAccess func(*os.File) error) error {
+	temp := path + ".new"
+	if err := os.Remove(temp); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(content)
+	if err = errors.Join(err, setAccess(f), disk.SyncFile(f), f.Close()); err == nil {
+		err = disk.RenameFile(temp, path)
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(temp))
+	}
+	return syncdir.Sync(filepath.Dir(path))
 }

@@ -1,3 +1,10 @@
+// Package discovery finds the members of a new cluster through another etcd or through SRV records. It uses etcd's code.
+//
+// If another etcd is used, each member registers there and waits until the configured cluster size is reached. It may wait forever.
+// etcd's code cannot be cancelled: if the caller gives up, that code keeps running in a goroutine until the process ends.
+//
+// The package has no state. It must not check whether the member already has data. The caller checks that, and skips discovery
+// for a member with data.
 package discovery
 
 import (
@@ -13,6 +20,8 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3discovery"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/server/config"
@@ -130,4 +139,53 @@ func byRecords(o *config.Founding, logger *slog.Logger) (string, error) {
 		return "", fmt.Errorf("error setting up initial cluster: cannot find local etcd member %q in SRV records", o.Name)
 	}
 	return strings.Join(all, ","), nil
+}
+
+// zapLogger adapts logger for etcd's code.
+func zapLogger(logger *slog.Logger) *zap.Logger { return zap.New(core{logger}, zap.AddCaller()) }
+
+// core implements zapcore.Core.
+type core struct{ logger *slog.Logger }
+
+func level(l zapcore.Level) slog.Level {
+	switch l {
+	case zapcore.DebugLevel:
+		return slog.LevelDebug
+	case zapcore.InfoLevel:
+		return slog.LevelInfo
+	case zapcore.WarnLevel:
+		return slog.LevelWarn
+	}
+	return slog.LevelError
+}
+
+func (c core) Enabled(l zapcore.Level) bool { return c.logger.Enabled(context.Background(), level(l)) }
+
+func (c core) With(fields []zapcore.Field) zapcore.Core { return core{c.logger.With(attrs(fields)...)} }
+
+func (c core) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+	if c.Enabled(e.Level) {
+		return checked.AddCore(e, c)
+	}
+	return checked
+}
+
+func (c core) Write(e zapcore.Entry, fields []zapcore.Field) error {
+	r := slog.NewRecord(e.Time, level(e.Level), e.Message, e.Caller.PC)
+	r.Add(attrs(fields)...)
+	return c.logger.Handler().Handle(context.Background(), r)
+}
+
+func (core) Sync() error { return nil }
+
+func attrs(fields []zapcore.Field) []any {
+	var all []any
+	for _, f := range fields {
+		m := zapcore.NewMapObjectEncoder()
+		f.AddTo(m)
+		for key, value := range m.Fields {
+			all = append(all, slog.Any(key, value))
+		}
+	}
+	return all
 }

@@ -1,3 +1,7 @@
+// Package equals connects a server with the other servers on a shared log. It gives the server its member ID, notices when the link to
+// the database is lost, and frees space for a client that asks any of the servers. An in-memory server is such a group of one.
+//
+// The servers never call each other. They learn of each other through the log's roster.
 package equals
 
 import (
@@ -10,6 +14,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -18,6 +23,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/release"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/equalspb"
@@ -270,3 +276,52 @@ func (e *Group) takeCharge() {
 func (e *Group) Tenure() uint64  { return e.tenure.Load() }
 func (e *Group) InCharge() bool  { return e.roster.Keeper() }
 func (e *Group) HasLeader() bool { return e.db == nil || !e.link.down.Load() }
+
+// encodeInfo returns a server's description for the roster. Protobuf merges messages that follow each other, and skips unknown
+// fields. So the result decodes as either message.
+func encodeInfo(m *pb.Member, t *equalspb.Traits) ([]byte, error) {
+	info, err := proto.Marshal(m)
+	if err != nil {
+		return nil, err
+	}
+	return proto.MarshalOptions{}.MarshalAppend(info, t)
+}
+
+// traitsOf returns the traits of a server in the roster. A server whose description cannot be decoded has none.
+func traitsOf(s drivers.Server) *equalspb.Traits {
+	t := new(equalspb.Traits)
+	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(s.Info, t); err != nil {
+		return nil
+	}
+	return t
+}
+
+// tooOld reports whether a server in the roster shows a release before 0.6. Only 0.1 to 0.3 do. 0.4 and 0.5 describe themselves exactly
+// as 0.6 does, so they pass. They can apply all that this release writes.
+func tooOld(s drivers.Server) bool {
+	t := traitsOf(s)
+	return t.GetVersion() == "" && !t.GetExactQuotas()
+}
+
+// checkVersions keeps a server from starting beside one that is too old. It runs before this server has written anything.
+//
+// The roster lists a killed server for drivers.PresenceTTL. So an old server counts as running only if it is listed for longer.
+func (e *Group) checkVersions(ctx context.Context) error {
+	began := time.Now()
+	for waits := false; ; waits = true {
+		overdue := time.Since(began) > drivers.PresenceTTL
+		servers, err := e.db.Announce(ctx, drivers.Server{Leaving: true}) // this reads the roster without joining it
+		i := slices.IndexFunc(servers, tooOld)
+		switch {
+		case err != nil || i < 0:
+			return err
+		case overdue:
+			return release.TooOld(fmt.Sprintf("the server %x on this database", servers[i].ID))
+		case !waits:
+			e.logger.Info("a server of an old release has just used this database: waiting to see whether it still runs", "at-most", drivers.PresenceTTL)
+		}
+		if !wait.Sleep(ctx, time.Second) {
+			return ctx.Err()
+		}
+	}
+}

@@ -3,16 +3,21 @@ package equals
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/protocol/equalspb"
 	"github.com/keelson-io/keelson/sqllog/roster"
 )
 
@@ -29,7 +34,7 @@ const (
 // reclaimer frees the space of a log in Postgres when a client asks for it: by a physical compaction, or by a defragmentation.
 //
 // Normally only the keeper scrubs, and it takes its time. But a client that cures the NOSPACE alarm may ask any server, and expects the
-// space to be free when the call returns. So during the alarm the server that is asked acts as a keeper too (see sqllog/survey.go).
+// space to be free when the call returns. So during the alarm the server that is asked acts as a keeper too (see sqllog/scrubber.go).
 // At other times it must not: it knows neither the keeper's --history-retention, nor how far the keeper's backup has come.
 //
 // A reclaimer implements sqllog.Peers, etcdv3.Compactor and etcdv3.Backend.
@@ -154,4 +159,74 @@ func (r *reclaimer) Defragment(ctx context.Context) error {
 	}
 	return reason.StillFull.Errorf(codes.Unknown, "keelson: after the defragmentation the database still has %d bytes, and the quota is %d: delete keys and compact, "+
 		"or raise --quota-backend-bytes; if that was done, end the old transactions of other programs in Postgres, which keep deleted rows", size, quota)
+}
+
+// scrubRequests lets a server ask the keeper for a scrub. Only the keeper knows which entries its backup and its history still need.
+//
+// The servers do not connect to each other, so the request and the answer travel in their announcements. Both are positions of the log.
+// The keeper sees a request at its next announcement.
+type scrubRequests struct {
+	roster *roster.Roster
+	// wanted is this server's open request, or 0. done is the highest request that it has served.
+	wanted, done atomic.Int64
+	// asked passes a request to serve. Its capacity is 1. A dropped request comes again with the next announcement.
+	asked chan int64
+}
+
+// describe returns a server's description with its request and its answer.
+func (e *scrubRequests) describe(info []byte) ([]byte, error) {
+	return proto.MarshalOptions{}.MarshalAppend(slices.Clip(info), &equalspb.Traits{ScrubWanted: e.wanted.Load(), ScrubDone: e.done.Load()})
+}
+
+// notice looks for open requests in the result of an announcement. It does not block.
+func (e *scrubRequests) notice(servers []drivers.Server) {
+	var wanted int64
+	for _, s := range servers {
+		wanted = max(wanted, traitsOf(s).GetScrubWanted())
+	}
+	if wanted > e.done.Load() {
+		select {
+		case e.asked <- wanted:
+		default:
+		}
+	}
+}
+
+// serve calls scrub for each request while this server is the keeper, until ctx ends.
+func (e *scrubRequests) serve(ctx context.Context, scrub func(context.Context) error) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case wanted := <-e.asked:
+			if wanted <= e.done.Load() || !e.roster.Keeper() {
+				continue
+			}
+			// After a failure the next announcement brings the request again, or carries the answer.
+			if err := scrub(ctx); err == nil {
+				e.done.Store(wanted)
+				_ = e.announce(ctx)
+			}
+		}
+	}
+}
+
+// ask waits until the keeper has scrubbed what it may, with the log applied up to a position.
+func (e *scrubRequests) ask(ctx context.Context, position int64) error {
+	e.wanted.Store(position)
+	defer e.wanted.CompareAndSwap(position, 0)
+	answers := func(s drivers.Server) bool { return traitsOf(s).GetScrubDone() >= position }
+	for {
+		if err := e.announce(ctx); err == nil && slices.ContainsFunc(e.roster.Servers(), answers) {
+			return nil
+		}
+		if !wait.Sleep(ctx, peersCheck) {
+			return fmt.Errorf("wait for the leader to delete the compacted entries: %w", ctx.Err())
+		}
+	}
+}
+
+func (e *scrubRequests) announce(ctx context.Context) error {
+	self := e.roster.Self()
+	return e.roster.Join(ctx, self.ID, self.Info)
 }

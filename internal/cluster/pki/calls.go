@@ -8,9 +8,13 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
+	"sync"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
 
@@ -199,4 +203,192 @@ func change(ctx context.Context, l ledger, edit func(*trust.Record) error) (*tru
 			return r, err
 		}
 	}
+}
+
+// A machine describes itself to the others by one call. Packages look and picture give the bytes their meaning.
+
+// Question asks a machine to describe itself.
+type Question struct {
+	// ProveMS also asks for the overview with the promises, and is the time for their evidence.
+	ProveMS int64 `json:"prove_ms,omitempty"`
+	// Newcomer asks instead how the server reaches a machine that wants to join. Only the keeper sets it, after it has checked the token.
+	Newcomer *trust.Machine `json:"-"`
+}
+
+// Description is a machine's answer.
+type Description struct {
+	View     []byte `json:"view,omitempty"`
+	Overview []byte `json:"overview,omitempty"`
+	// Runs is set if the machine has proved its key.
+	Runs bool `json:"-"`
+}
+
+// ErrForeignServer means that a program without the machine's key has answered at the machine's address.
+var ErrForeignServer = errors.New("another program responds at that address")
+
+// Describe asks a machine about itself.
+func (id *identity) Describe(ctx context.Context, m trust.Machine, q Question) (Description, error) {
+	conn, err := id.connect(ctx, contactOf(m))
+	if errors.Is(err, errOtherKey) || errors.Is(err, errNotKeeper) {
+		return Description{}, ErrForeignServer
+	}
+	if err != nil {
+		return Description{}, err
+	}
+	d := Description{Runs: true}
+	resp, err := converse(ctx, conn, m.ForMachines(), request{Describe: &q})
+	if err == nil && resp.Description != nil {
+		d.View, d.Overview = resp.Description.View, resp.Description.Overview
+	}
+	return d, err
+}
+
+// System returns the network and the clock that the directory was opened with.
+func (d *Dir) System() machine.Machine { return d.system }
+
+// Machines returns the machines of the directory's record.
+func (d *Dir) Machines() []trust.Machine { return d.record.List() }
+
+// Others returns the machines that the server knows, without its own.
+func (k *Keeper) Others() (all []trust.Machine) {
+	for _, m := range k.known.Load().List() {
+		if m.ID() != k.keyID {
+			all = append(all, m)
+		}
+	}
+	return all
+}
+
+// Arrival is a machine's call.
+type Arrival struct {
+	At time.Time
+	// From is an IP address.
+	From string
+}
+
+// arrivals has the last Arrival of each machine, by its KeyID. It is safe for concurrent use.
+type arrivals struct{ last sync.Map }
+
+func (a *arrivals) note(caller string, from net.Addr) {
+	ip, _, _ := net.SplitHostPort(from.String())
+	a.last.Store(caller, Arrival{time.Now(), ip})
+}
+
+// LastCall returns the last exchange that a machine has begun, or the zero value. A machine without a leader calls every two seconds.
+func (k *Keeper) LastCall(m trust.Machine) Arrival {
+	stored, _ := k.arrivals.last.Load(m.ID())
+	last, _ := stored.(Arrival)
+	return last
+}
+
+// Admin makes the calls of the commands. It writes nothing into its directory.
+type Admin struct {
+	*Dir
+	// through is the machine that has answered the last read.
+	through trust.Contact
+}
+
+// adminPatience is how long a command waits for machines that answer, but have no leader or are starting.
+const adminPatience = 5 * time.Second
+
+// KeyID returns the ID of this machine.
+func (a *Admin) KeyID() string { return a.keyID }
+
+// Record returns the newest record that the Admin has seen. The caller must not change it.
+func (a *Admin) Record() *trust.Record { return a.record }
+
+// Signer returns the newest CA of a record, with its key.
+func (a *Admin) Signer(r *trust.Record) (*trust.Signer, error) { return r.Unseal(a.keyID, a.seal) }
+
+// Read returns the log's record. The caller may change it.
+func (a *Admin) Read(ctx context.Context) (*trust.Record, error) {
+	_, r, err := a.read(ctx)
+	return r, err
+}
+
+// Change edits the log's record. It calls edit again if another change came first.
+func (a *Admin) Change(ctx context.Context, edit func(*trust.Record) error) error {
+	r, err := change(ctx, a, edit)
+	if err != nil {
+		return err
+	}
+	return a.remember(r)
+}
+
+func (a *Admin) remember(r *trust.Record) error {
+	merged, err := a.record.Merge(r)
+	if err == nil {
+		a.record = merged
+	}
+	return err
+}
+
+// read implements ledger. It asks this machine's own server first.
+func (a *Admin) read(ctx context.Context) (string, *trust.Record, error) {
+	if a.Evicted() {
+		return "", nil, ErrEvicted
+	}
+	all := slices.DeleteFunc(a.record.List(), func(m trust.Machine) bool { return m.ID() == a.keyID })
+	all = slices.Insert(all, 0, a.record.Machines[a.keyID])
+	for began := time.Now(); ; {
+		var failures []error
+		for _, m := range all {
+			resp, err := a.call(ctx, contactOf(m), request{Read: true})
+			if isUnavailable(err) || errors.Is(err, errNoAnswer) {
+				failures = append(failures, fmt.Errorf("  %s at %w", m.Name, err))
+				continue
+			}
+			if err != nil {
+				return "", nil, err
+			}
+			r, err := trust.Decode(resp.Record + "\n")
+			if err != nil {
+				return "", nil, err
+			}
+			a.through = contactOf(m)
+			return resp.Logged, r, a.remember(r)
+		}
+		if !slices.ContainsFunc(failures, mayPass) || time.Since(began) > adminPatience || !wait.Sleep(ctx, retryPause) {
+			return "", nil, fmt.Errorf("the command needs a running server that has a leader. Start the servers, or see keelson status:\n%w", errors.Join(failures...))
+		}
+	}
+}
+
+// swap implements ledger.
+func (a *Admin) swap(ctx context.Context, old, next string) (bool, error) {
+	resp, err := a.call(ctx, a.through, request{Swap: &swapRequest{Old: old, New: next}})
+	switch {
+	case isUnavailable(err):
+		return false, nil // the next read finds another server
+	case errors.Is(err, errNoAnswer):
+		return false, fmt.Errorf("%w. The change may have taken effect: see keelson cert list", err)
+	case err != nil:
+		return false, err
+	}
+	return resp.Swapped, nil
+}
+
+// Answer is what one machine has said.
+type Answer struct {
+	trust.Machine
+	Report
+	// Err is set if the machine has not answered.
+	Err error
+}
+
+// Survey gives the record to all listed machines, and returns their answers. A machine that answers without a Failure uses that record.
+func (a *Admin) Survey(ctx context.Context) []Answer {
+	all, text := a.record.List(), a.record.Encode()
+	answers := make([]Answer, len(all))
+	var asking sync.WaitGroup
+	for i, m := range all {
+		asking.Go(func() {
+			resp, err := a.call(ctx, contactOf(m), request{Exchange: &exchangeRequest{Record: text, Report: true}})
+			if answers[i] = (Answer{Machine: m, Err: err}); err == nil && resp.Report != nil {
+				answers[i].Report = *resp.Report
+			}
+		})
+	}
+	asking.Wait()
+	return answers
 }

@@ -1,9 +1,25 @@
+// Package heal repairs the damaged values of a running store from a backup, and reports what remains as the condition damaged_value.
+//
+// A [Healer] runs in the server, and reads the server's continuous backup. [Supply] does the same from a client, for a backup that the
+// server cannot read. The package knows no SQL and no flags, and opens no bucket itself.
+//
+// A value is taken only if it matches the stored checksum of its entry. So a backup of another history does no harm. Healing makes no
+// revision, and needs no leader.
+//
+// Without damage, a Healer reads its [Note] once, and then sleeps without a timer. So it costs an idle store nothing.
+//
+// All methods of a Healer are safe for concurrent use.
 package heal
 
 import (
 	"context"
+	"errors"
+	"io/fs"
 	"log/slog"
+	"os"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,6 +32,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/damage"
+	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog"
@@ -206,4 +223,143 @@ func (h *Healer) updateNote(ctx context.Context) error {
 	}
 	h.noted = &text
 	return nil
+}
+
+// Busy reports whether the Healer has yet to read its note, or to make its first search for some damage. It does no I/O.
+// A store that is stopped meanwhile begins that work anew.
+func (h *Healer) Busy() bool {
+	if !wait.Closed(h.recalled) {
+		return true
+	}
+	last := h.outcome()
+	return h.suspected.Load() || last.hasNew(h.values())
+}
+
+// Note keeps the damaged positions across restarts, outside of the log. Without it, a restart would end the condition until a read met the
+// damage again. The note is only a hint: a server that starts reads those entries again. Several servers may share it.
+type Note interface {
+	// Suspects returns "" if there is no text.
+	Suspects(ctx context.Context) (string, error)
+	// SetSuspects removes the text if the argument is "".
+	SetSuspects(ctx context.Context, text string) error
+}
+
+// noteHead has the format's version. Decimal positions follow, each after a space.
+const noteHead = "keelson-suspects-v1:"
+
+// anywhere is the position that stands for damage at an unknown place.
+const anywhere = 0
+
+func formatNote(entries []damage.Entry, unplaced bool) string {
+	words := []string{noteHead}
+	if unplaced {
+		words = append(words, strconv.Itoa(anywhere))
+	}
+	for _, e := range entries {
+		words = append(words, strconv.FormatInt(e.Position, 10))
+	}
+	if len(words) == 1 {
+		return ""
+	}
+	return strings.Join(words, " ")
+}
+
+// parseNote leaves out what it cannot read. The patrol finds that damage again.
+func parseNote(text string) (positions []int64) {
+	text, ok := strings.CutPrefix(text, noteHead)
+	if !ok {
+		return nil
+	}
+	for word := range strings.FieldsSeq(text) {
+		if p, err := strconv.ParseInt(word, 10, 64); err == nil && p >= 0 && len(positions) <= damage.MaxListed {
+			positions = append(positions, p)
+		}
+	}
+	return positions
+}
+
+// File is a Note at a path.
+type File string
+
+// Suspects implements Note.
+func (f File) Suspects(context.Context) (string, error) {
+	text, err := os.ReadFile(string(f))
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	return string(text), err
+}
+
+// SetSuspects implements Note.
+func (f File) SetSuspects(_ context.Context, text string) error {
+	if text == "" {
+		return os.RemoveAll(string(f))
+	}
+	return datadir.WriteFile(string(f), []byte(text))
+}
+
+// Another program may change or delete rows of a database. Its traces show that before a request or the patrol meets those rows.
+
+// tracesTime limits the count of the rows. A store that needs longer is left to the patrol.
+const tracesTime = 2 * time.Second
+
+// rereading is the state of Prove, whose runs do not overlap.
+type rereading struct {
+	// updates is drivers.Traces.Updates from before the last reading. asked is set once the traces have been read.
+	updates int64
+	asked   bool
+	// done is closed when the last reading has ended, and is nil before the first. doubt is set if its reason is known to be new.
+	done  chan struct{}
+	doubt bool
+}
+
+// Prove is a condition.Proof. It has the whole log read, but only if the database shows traces of a change.
+func (h *Healer) Prove(ctx context.Context, effort condition.Effort) condition.Evidence {
+	r := &h.rereading
+	if effort == condition.Full && (r.done == nil || wait.Closed(r.done)) {
+		h.followTraces(ctx)
+	}
+	if r.done == nil {
+		return condition.Evidence{}
+	}
+	if !r.doubt { // leave the question time for its answer
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, tracesTime)
+		defer cancel()
+	}
+	if !await(ctx, r.done, nil) && r.doubt {
+		return condition.Evidence{State: condition.NotKnown, Text: "rows of the database have changed, and the server is still checking them"}
+	}
+	return condition.Evidence{}
+}
+
+func (h *Healer) followTraces(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, tracesTime)
+	defer cancel()
+	traces, ok := h.Store.Traces(ctx)
+	if !ok {
+		return
+	}
+	r := &h.rereading
+	entries, _ := h.damage()
+	missing := traces.Missing && (len(entries) == 0 || entries[0].Harm != damage.Unreadable)
+	if missing || traces.Updates != r.updates {
+		r.done, r.doubt = make(chan struct{}), missing || r.asked // the first count includes all repairs and upgrades of the past
+		h.toReread <- r.done
+	}
+	r.updates, r.asked = traces.Updates, true
+}
+
+// keepRereading does the readings, which may outlast a question.
+func (h *Healer) keepRereading(ctx context.Context) {
+	for {
+		select {
+		case done := <-h.toReread:
+			_ = h.Store.Reread(ctx) // it fails only if the server stops, or if its log has diverged
+			h.report()
+			close(done)
+		case <-ctx.Done():
+			return
+		}
+	}
 }

@@ -2,11 +2,14 @@ package catalog
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -181,4 +184,135 @@ func (d *directory) Close() error {
 		err = d.hold(d.replaced()) // the next start would take a replaced file for the truth
 	}
 	return errors.Join(err, disk.Locked{File: lock}.Close())
+}
+
+// An operator may copy an old file into the catalog's directory while the host runs. The next start would take that file for the truth.
+// So the host keeps comparing the files with what it has written, and holds a store whose file was replaced.
+
+// reviewRest is the pause after a review, as a multiple of its duration. So a thousand files cost as little as one.
+const reviewRest = 200
+
+// reviewIfDue never waits for a change, because the host must go on reading its listing while the disk hangs.
+func (d *directory) reviewIfDue() error {
+	if !d.mu.TryLock() {
+		return nil
+	}
+	defer d.mu.Unlock()
+	began := time.Now()
+	if d.lock == nil || began.Before(d.reviewAt) {
+		return nil
+	}
+	replaced := d.replaced()
+	d.reviewAt = time.Now().Add(min(reviewRest*time.Since(began), HostTTL))
+	d.fillReserve()
+	return d.hold(replaced)
+}
+
+// replaced returns the names whose files are not what this host has last read or written. The caller holds d.mu.
+func (d *directory) replaced() (replaced []string) {
+	names, err := d.names()
+	if err != nil {
+		return nil
+	}
+	all := maps.Clone(d.sums)
+	for _, name := range names {
+		all[name] = d.sums[name]
+	}
+	for name, sum := range all {
+		data, err := os.ReadFile(d.file(name))
+		removed := errors.Is(err, os.ErrNotExist)
+		changed := err == nil && sha256.Sum256(data) != sum
+		if removed || changed {
+			replaced = append(replaced, name)
+		}
+	}
+	return replaced
+}
+
+// hold reconciles the listing with replaced files. A damaged file may still be being copied, so the listing outranks it.
+func (d *directory) hold(names []string) error {
+	for _, name := range names {
+		l := d.listing.Load()
+		found, _, err := readEntry(d.file(name), name)
+		seen := l.Stores[name]
+		unreadable := err != nil && !errors.Is(err, os.ErrNotExist)
+		if unreadable || found.damaged() || seen.damaged() {
+			continue
+		}
+		next := reconcile(seen, found, time.Now().UTC())
+		if next == found && (seen == nil || seen.WentBack == nil) {
+			next = seen // nothing that matters differs, and the listing knows the retired locations better
+		}
+		if next != seen {
+			d.listing.Store(l.With(name, next)) // the hold counts even if the disk refuses it
+		}
+		if err := errors.Join(d.write(name, next), syncdir.Strict(d.path)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// The code below keeps spare files, so that an operator can suspend and purge stores on a full disk. An entry is written over a spare file.
+// Deleting a reserve would not be enough, because the store that has filled the disk takes any space that becomes free.
+
+const (
+	reserveName        = "reserve"
+	spares, spareBytes = 32, 32 << 10
+	// purgeSpares are only for purges, which make room.
+	purgeSpares = 4
+)
+
+func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
+
+func (d *directory) spare(i int) string { return filepath.Join(d.path, reserveName, strconv.Itoa(i)) }
+
+// fillReserve makes the missing spare files, as far as the disk has room.
+func (d *directory) fillReserve() {
+	if d.spares == spares {
+		return
+	}
+	_ = os.Mkdir(filepath.Join(d.path, reserveName), 0o700) // it exists, or the writes fail too
+	filler := make([]byte, spareBytes)
+	for ; d.spares < spares; d.spares++ {
+		path := d.spare(d.spares)
+		if info, err := os.Stat(path); err == nil && info.Size() == spareBytes {
+			continue
+		}
+		rand.Read(filler) // a file system may compress zeros away
+		if os.WriteFile(path, filler, 0o600) != nil {
+			_ = os.Remove(path)
+			return
+		}
+	}
+}
+
+// writeDraft writes the stored form of an entry durably, and returns the file's path.
+func (d *directory) writeDraft(s *Entry, body []byte) (path string, err error) {
+	keep := purgeSpares
+	switch {
+	case s.State == Creating:
+		keep = spares // a new store would not fit anyway
+	case !s.Exists():
+		keep = 0
+	}
+	path = filepath.Join(d.path, draftName)
+	for err = overwrite(path, body); isFull(err) && d.spares > keep; err = overwrite(path, body) {
+		_ = os.Remove(path) // makes room for a large entry, and on a file system that never writes in place
+		d.spares--
+		path = d.spare(d.spares)
+	}
+	return path, err
+}
+
+// overwrite is like os.WriteFile, but uses the blocks that the file has, and syncs it.
+func overwrite(path string, body []byte) error {
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	if _, err = f.Write(body); err == nil {
+		err = errors.Join(f.Truncate(int64(len(body))), disk.SyncFile(f))
+	}
+	return errors.Join(err, f.Close())
 }

@@ -1,7 +1,18 @@
+// Package kubeobject reads the values that kube-apiserver stores: protobuf, JSON and CBOR, each of them plain, compressed or
+// encrypted. No other package knows these forms. It must not import Kubernetes' libraries.
+//
+//   - Any client can store any value. A malformed value causes no panic: it lacks the field that was asked for.
+//   - The commit loop reads values. So the work after Peek is linear in the stored length, and Work estimates that of Latest.
+//
+// The package has no state, and never modifies a value.
 package kubeobject
 
 import (
 	"bytes"
+	"compress/flate"
+	"encoding/binary"
+	"io"
+	"time"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -203,4 +214,131 @@ func (o Object) Header() (fields map[string]any, size int) {
 	}
 	version := string(firstField(o.body, fieldTypeMeta, fieldAPIVersion))
 	return map[string]any{"apiVersion": version, "kind": o.Kind(), "metadata": names}, len(raw)
+}
+
+// With --storage-compression-config, Kubernetes 1.38 stores an object in a frame (k8s.io/apiserver/pkg/storage/value/compression):
+//
+//	"\x00k8s" | 0 | CRC32C | the object
+//	"\x00k8s" | 1 | CRC32C | the object's length, as a varint | the object, in raw DEFLATE
+//
+// The checksum is left to the API server.
+const (
+	frameMagic    = "\x00k8s"
+	storedMagic   = frameMagic + "\x00"
+	deflatedMagic = frameMagic + "\x01"
+	frameHeader   = len(storedMagic) + 4
+
+	// maxInflated is the most that a length of three bytes can say. Kubernetes writes no longer one.
+	maxInflated = 1<<21 - 1
+	// Peek inflates an object of up to alwaysInflated bytes, or of up to maxRatio times its stored size.
+	alwaysInflated, maxRatio = 32 << 10, 16
+	// maxOverhead is more than DEFLATE adds to maxInflated bytes that it cannot compress.
+	maxOverhead = 1 << 10
+	// inflaterSize is about the memory that each inflation sets up.
+	inflaterSize = 40 << 10
+)
+
+// frameBody returns the length of the object in a frame, and its stored bytes. It returns 0 and nil for an unknown or malformed frame.
+func frameBody(frame []byte) (size uint64, body []byte) {
+	body = frame[min(frameHeader, len(frame)):]
+	if hasPrefix(frame, storedMagic) {
+		return uint64(len(body)), body
+	}
+	if size, n := binary.Uvarint(body); n > 0 && hasPrefix(frame, deflatedMagic) {
+		return size, body[n:]
+	}
+	return 0, nil
+}
+
+// unframe returns the object in a frame. It returns nil if it cannot, or if it would have to inflate more than limit bytes.
+func unframe(frame []byte, limit uint64) []byte {
+	size, body := frameBody(frame)
+	if hasPrefix(frame, storedMagic) {
+		return body
+	}
+	if size == 0 || size > limit {
+		return nil
+	}
+	body = body[:min(len(body), int(size)+maxOverhead)] // empty blocks take time, and do not count toward the size
+	object := make([]byte, size)
+	if _, err := io.ReadFull(flate.NewReader(bytes.NewReader(body)), object); err != nil {
+		return nil
+	}
+	return object
+}
+
+// Entry is an element of metadata.managedFields.
+type Entry struct {
+	// Manager is a part of the value, unless that is compressed. JSON's escapes are left as they are.
+	Manager []byte
+	// Unix is the entry's time in seconds, or 0.
+	Unix int64
+	// Tied is set if another manager has the same time.
+	Tied bool
+}
+
+const (
+	// maxScan is the length of the part of JSON or CBOR in which the metadata must end. Latest inflates no larger object.
+	maxScan = 256 << 10
+	// maxEntries limits the entries that are read of managedFields, and of conditions in JSON or CBOR.
+	maxEntries = 64
+)
+
+// Work estimates the cost of Latest, in bytes that are looked at.
+func Work(value []byte) int {
+	switch {
+	case hasPrefix(value, frameMagic):
+		size, _ := frameBody(value)
+		return inflaterSize + int(min(size, maxScan))*4
+	case hasPrefix(value, protobufMagic):
+		return min(len(value), maxScan) / 8 // most bytes are skipped
+	case hasPrefix(value, "{"), hasPrefix(value, cborMagic):
+		return min(len(value), maxScan) * 2
+	}
+	return 0
+}
+
+// Latest returns the entry of managedFields with the latest time. Of several such entries it returns the last one.
+func Latest(value []byte) (latest Entry, ok bool) {
+	entries := 0
+	add := func(manager []byte, unix int64) bool {
+		switch {
+		case len(manager) == 0:
+		case !ok || unix > latest.Unix:
+			latest, ok = Entry{Manager: manager, Unix: unix}, true
+		case unix == latest.Unix:
+			latest.Manager, latest.Tied = manager, latest.Tied || !bytes.Equal(manager, latest.Manager)
+		}
+		entries++
+		return entries < maxEntries
+	}
+	switch o := open(value, maxScan); o.Form {
+	case Protobuf:
+		protobufEntries(o.body, add)
+	case JSON, CBOR:
+		treeEntries(o.syntax, o.body[:min(len(o.body), maxScan)], add)
+	}
+	return latest, ok
+}
+
+func protobufEntries(envelope []byte, add func(manager []byte, unix int64) bool) {
+	metadata := firstField(envelope, fieldRaw, fieldMetadata)
+	eachField(metadata, fieldManagedFields, func(entry []byte) bool {
+		var seconds uint64
+		if t := firstField(entry, fieldTime); len(t) > 0 && uint64(t[0]) == protowire.EncodeTag(fieldSeconds, protowire.VarintType) {
+			seconds, _ = protowire.ConsumeVarint(t[1:])
+		}
+		return add(firstField(entry, fieldManager), int64(seconds))
+	})
+}
+
+func treeEntries(s syntax, object []byte, add func(manager []byte, unix int64) bool) {
+	s.children(member(s, member(s, object, "metadata"), "managedFields"), func(entry []byte) bool {
+		var t time.Time
+		unix := int64(0)
+		if text := s.text(member(s, entry, "time")); len(text) <= len(time.RFC3339Nano) && t.UnmarshalText(text) == nil {
+			unix = t.Unix()
+		}
+		return add(s.text(member(s, entry, "manager")), unix)
+	})
 }

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -14,7 +17,10 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/etcdclient"
+	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -274,4 +280,177 @@ func (s *Standby) Version() string {
 		}
 	}
 	return ""
+}
+
+// errWatchAgain has the code Unavailable. etcd's clients then open a new stream, and resume each watch after its last revision.
+var errWatchAgain = status.Error(codes.Unavailable, "keelson: the watch has moved: watch again")
+
+// After the cutover a stream waits up to lastProgress for the source's last response, and asks for it again at each askAgain.
+const lastProgress, askAgain = time.Second, 50 * time.Millisecond
+
+// allWatches is the watch ID of a response to a progress request.
+const allWatches = -1
+
+// passWatch passes on a watch stream, until the cutover or a change of the endpoint.
+//
+// A client knows only the revision of a watch's last event. If that is compacted, the client could not resume, and would list again.
+// So the stream's last response is the progress of all its watches.
+func (s *Standby) passWatch(client grpc.ServerStream, w upstream, relabel func(*pb.ResponseHeader)) error {
+	s.passed.streams.Add(1)
+	defer s.passed.streams.Add(-1)
+	ctx, stop := until(outgoing(client.Context()), w.inUse)
+	defer stop()
+	source, err := pb.NewWatchClient(w.conn).Watch(ctx)
+	if err != nil {
+		return err
+	}
+	var sending wait.Mutex
+	send := func(r *pb.WatchRequest) error {
+		sending.Lock()
+		defer sending.Unlock()
+		return source.Send(r)
+	}
+	var watches atomic.Int64 // those that the client knows to be open
+	clientFailed := make(chan error, 1)
+	go func() {
+		defer contain.Catch(ctx)
+		for {
+			r := new(pb.WatchRequest)
+			if err := client.RecvMsg(r); err != nil {
+				if !errors.Is(err, io.EOF) { // a client that has closed its side may still receive
+					clientFailed <- err
+					stop()
+				}
+				return
+			}
+			if s.owned.Err() != nil || send(r) != nil {
+				return // the client sends the request again on its next stream
+			}
+		}
+	}()
+	defer context.AfterFunc(s.owned, func() {
+		defer stop()
+		if w.about.earlyProgress || watches.Load() <= 0 { // a stream without watches gets no progress
+			return
+		}
+		time.AfterFunc(lastProgress, stop)
+		progress := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}}
+		for send(progress) == nil && wait.Sleep(ctx, askAgain) { // etcd drops the request while a watch catches up
+		}
+	})()
+	for {
+		r, err := source.Recv()
+		switch {
+		case len(clientFailed) > 0:
+			return <-clientFailed
+		case err != nil && client.Context().Err() == nil && (ctx.Err() != nil || errors.Is(err, io.EOF)):
+			return errWatchAgain
+		case err != nil:
+			return err
+		}
+		switch {
+		case r.Created && !r.Canceled:
+			watches.Add(1)
+		case r.Canceled && !r.Created && r.CompactRevision == 0: // a client cancels a compacted watch too, and gets a second response
+			watches.Add(-1)
+		}
+		relabel(r.Header)
+		if err := client.SendMsg(r); err != nil {
+			return err
+		}
+		if s.owned.Err() != nil && r.WatchId == allWatches && !r.Created {
+			return errWatchAgain
+		}
+	}
+}
+
+// relayLog remembers what this server has passed on. Whatever else the source has seen comes from a client that uses it directly.
+type relayLog struct {
+	streams atomic.Int64
+
+	mu sync.Mutex
+	// writes has the last minute, oldest first. The revision 0 stands for an unknown outcome.
+	writes []sample
+	// open has the numbers of the writes that are not answered yet, in ascending order. begun is the last number.
+	open  []uint64
+	begun uint64
+}
+
+// begin notes a write. The result takes its outcome.
+func (l *relayLog) begin() (done func(resp any, err error)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.begun++
+	number := l.begun
+	l.open = append(l.open, number)
+	return func(resp any, err error) {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		i, _ := slices.BinarySearch(l.open, number)
+		l.open = slices.Delete(l.open, i, i+1)
+		switch status.Code(err) {
+		case codes.OK:
+			if revision := revisionMade(resp); revision > 0 {
+				l.writes = append(l.writes, sample{time.Now(), revision})
+			}
+		case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Unknown, codes.Internal:
+			l.writes = append(l.writes, sample{at: time.Now()})
+		}
+		l.forgetOld()
+	}
+}
+
+func (l *relayLog) forgetOld() {
+	for len(l.writes) > 0 && time.Since(l.writes[0].at) > memory {
+		l.writes = l.writes[1:]
+	}
+}
+
+// revisionMade returns the revision that a response's request has made, or 0. A revocation looks like an expiry, and needs no note.
+func revisionMade(resp any) int64 {
+	switch r := resp.(type) {
+	case *pb.PutResponse:
+		return r.GetHeader().GetRevision()
+	case *pb.DeleteRangeResponse:
+		if r.Deleted > 0 {
+			return r.GetHeader().GetRevision()
+		}
+	case *pb.TxnResponse:
+		if changesKeys(r) {
+			return r.GetHeader().GetRevision()
+		}
+	}
+	return 0
+}
+
+func changesKeys(r *pb.TxnResponse) bool {
+	return slices.ContainsFunc(r.GetResponses(), func(op *pb.ResponseOp) bool {
+		return op.GetResponsePut() != nil || op.GetResponseDeleteRange().GetDeleted() > 0 || changesKeys(op.GetResponseTxn())
+	})
+}
+
+// report first waits for the writes that are open now. Those that take too long count as unknown.
+func (l *relayLog) report(ctx context.Context) *standbypb.PassedResponse {
+	const patience, poll = 2 * time.Second, 5 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	last := l.begun
+	for len(l.open) > 0 && l.open[0] <= last && ctx.Err() == nil {
+		l.mu.Unlock()
+		wait.Sleep(ctx, poll)
+		l.mu.Lock()
+	}
+	l.forgetOld()
+	late, _ := slices.BinarySearch(l.open, last+1)
+	r := &standbypb.PassedResponse{Streams: l.streams.Load(), Unknown: int64(late)}
+	for _, w := range l.writes {
+		if w.revision == 0 {
+			r.Unknown++
+		} else {
+			r.Revisions = append(r.Revisions, w.revision)
+		}
+	}
+	return r
 }

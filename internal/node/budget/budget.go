@@ -1,3 +1,35 @@
+// Package budget bounds the memory of large answers, from before their values are read until their bytes are written.
+//
+// A call asks its Client for a Room, waits until the room is ready, builds its answer, and passes the bytes to Room.Hold. A Client
+// stands for a gRPC connection (Budget.Credentials) or for an HTTP request that is relayed to gRPC (Budget.Relay).
+//
+//	room := b.ClientOf(ctx).Ask(size)
+//	defer room.Done()
+//	select {
+//	case <-room.Ready():
+//	case <-ctx.Done():
+//		return ctx.Err()
+//	}
+//	return send(room.Hold(ctx, encode(read())))
+//
+// Invariants:
+//
+//	BU1  A room takes the size that was asked for until Done is called. It takes at least the size of its unsent bytes.
+//	BU2  A waiting room is admitted if it fits into the budget, and into its connection's half of the budget. If no other admitted room
+//	     is in the budget, or in that half, the size does not matter there. A room that is larger than the budget goes beside it, one
+//	     at a time. So an answer of any size goes through, and its reader holds up only other such answers.
+//	BU3  Connections take turns, and the rooms of one connection are admitted in order. A room that waits for the budget holds back all
+//	     later ones, so it cannot starve. A room that waits for its connection's half, or to go beside the budget, holds back
+//	     only that connection.
+//	BU4  A call waits once, and holds no room while it waits. Bytes beyond the size that it asked for overdraw the budget. So admitted
+//	     calls never wait for each other.
+//	BU5  A client that has unsent bytes, and takes none of them, is cut off. That frees its rooms.
+//	BU6  Stores that share a budget each use a Part: a budget of a quarter of the size, in which the rules above hold. Parts take turns
+//	     as connections do. A part counts as at most its own size, so it takes four full parts to make a fifth wait.
+//	     At most two parts at a time have an answer that is larger than the whole budget.
+//
+// The package knows nothing of what is sent. Everything is safe for concurrent use. One mutex guards a Budget with all its clients and
+// rooms. A call that asks for no room never takes that mutex.
 package budget
 
 import (
@@ -165,3 +197,173 @@ func remove[T comparable](list []T, one T) []T {
 	i := slices.Index(list, one)
 	return slices.Delete(list, i, i+1)
 }
+
+// Room is the part of a budget that one call takes.
+type Room struct {
+	client *Client
+	ready  chan struct{}
+
+	// Budget.mu guards these fields.
+	asked    int64 // 0 after Done
+	granted  int64 // what Ask was given; it stays after Done
+	unsent   int64 // bytes that were passed to Hold, and are not yet written
+	relayed  int64 // bytes that a relay keeps until it is closed
+	taken    int64 // what the accounts have recorded for this room
+	waiting  bool
+	admitted bool // counted in account.admitted
+	huge     bool // counted in Budget.huge
+}
+
+// Ask returns a room that may have to wait for its turn. The caller must call Done.
+func (c *Client) Ask(size int64) *Room {
+	b := c.budget
+	r := &Room{client: c, ready: make(chan struct{}), asked: max(size, 1) * c.weight}
+	r.granted = r.asked
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.enqueue(r)
+	b.dispatch()
+	if r.waiting {
+		b.count(func(b *Budget) { b.waits++ })
+	}
+	return r
+}
+
+// Take returns a room at once, even if that overdraws the budget. The caller must call Done, and must not wait for Ready.
+func (c *Client) Take(size int64) *Room {
+	r := &Room{client: c, asked: size * c.weight}
+	r.update(func() {})
+	return r
+}
+
+// Ready returns a channel that is closed when the wait is over.
+func (r *Room) Ready() <-chan struct{} { return r.ready }
+
+// Force ends the wait, even if that overdraws the budget.
+func (r *Room) Force() {
+	r.update(func() {
+		if r.waiting {
+			r.admit()
+		}
+	})
+}
+
+// Done says that the call builds no more bytes. It ends the wait. The room stays until the bytes that it holds are written or dropped.
+func (r *Room) Done() {
+	r.update(func() {
+		if r.waiting {
+			r.client.budget.dequeue(r)
+		}
+		r.asked = 0
+	})
+}
+
+// update runs change under the lock, and then brings the accounts and the waiting rooms up to date.
+func (r *Room) update(change func()) {
+	b := r.client.budget
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	change()
+	r.settle()
+	b.dispatch()
+}
+
+// admit ends the wait, and takes the room. Budget.mu must be held.
+func (r *Room) admit() {
+	b := r.client.budget
+	b.dequeue(r)
+	r.admitted = true
+	b.total.admitted++
+	r.client.share.admitted++
+	if r.asked > b.opts.Bytes && b.beside == nil {
+		b.beside = r
+	}
+	if r.huge = b.isHuge(r); r.huge {
+		b.whole.huge++
+	}
+	r.settle()
+}
+
+// settle records the room's size in the accounts (BU1). Budget.mu must be held.
+func (r *Room) settle() {
+	c := r.client
+	size := r.asked
+	if r.waiting {
+		size = 0
+	}
+	if !c.closed {
+		size = max(size, r.unsent, r.relayed)
+	}
+	leaves := r.admitted && size == 0
+	if leaves && c.budget.beside == r {
+		c.budget.beside = nil
+	}
+	if b := c.budget; b.whole != nil {
+		b.whole.total.used += b.charge(b.total.used+size-r.taken) - b.charge(b.total.used)
+		if leaves && r.huge {
+			b.whole.huge--
+		}
+	}
+	for _, a := range []*account{&c.budget.total, &c.share.account} {
+		a.used += size - r.taken
+		if leaves {
+			a.admitted--
+		}
+	}
+	c.budget.unasked += max(size-r.granted, 0) - max(r.taken-r.granted, 0)
+	r.taken, r.admitted = size, r.admitted && !leaves
+	c.record(r)
+}
+
+const (
+	// parts is how many parts can be full at once.
+	parts = 4
+	// maxHuge is how many parts may each have a room that is larger than the whole budget.
+	maxHuge = 2
+)
+
+// Part returns a budget for one of several stores that share b (BU6). It needs no closing. The result is nil if b is nil.
+func (b *Budget) Part(logger *slog.Logger) *Budget {
+	if b == nil {
+		return nil
+	}
+	part := New(Options{Bytes: max(b.opts.Bytes/parts, 1), Patience: b.opts.Patience, Logger: logger})
+	part.mu, part.whole = b.mu, b
+	return part
+}
+
+// isHuge reports whether b is a part, and r is larger than the whole budget.
+func (b *Budget) isHuge(r *Room) bool { return b.whole != nil && r.asked > b.whole.opts.Bytes }
+
+// charge returns what a part takes of the whole budget, if its rooms have the given size.
+func (b *Budget) charge(used int64) int64 { return min(used, b.opts.Bytes) }
+
+// dispatchParts admits the waiting rooms of the parts that fit (BU6). b.mu must be held.
+func (b *Budget) dispatchParts() {
+	b.full = false
+	for i := 0; i < len(b.parts); {
+		part := b.parts[i]
+		r := part.next()
+		if r == nil {
+			i++
+			continue
+		}
+		if b.full = b.total.used+part.charge(part.total.used+r.asked)-part.charge(part.total.used) > b.opts.Bytes; b.full {
+			return
+		}
+		part.serve(r)
+		if part.waiting > 0 {
+			b.parts = append(remove(b.parts, part), part)
+		}
+	}
+}
+
+// count applies a change of the statistics to b, and to the budget of which b is a part. b.mu must be held.
+func (b *Budget) count(change func(*Budget)) {
+	if change(b); b.whole != nil {
+		change(b.whole)
+	}
+}
+
+// wanted reports whether a call waits for room that b's clients hold. b.mu must be held.
+func (b *Budget) wanted() bool { return b.waiting > 0 || b.whole != nil && b.whole.full }

@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net/url"
+	"strings"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/server/config"
@@ -88,4 +90,59 @@ func Password(url string) (string, error) {
 		return "", err
 	}
 	return c.Password, nil
+}
+
+// Pool has the connections that the stores of a host share. The caller must call Run and Close.
+type Pool struct {
+	*postgres.Database
+	o postgres.Options
+}
+
+// OpenPool connects to the database of --datastore, with at most so many connections.
+func OpenPool(ctx context.Context, o *config.Options, connections int, logger *slog.Logger) (*Pool, error) {
+	p := &Pool{o: postgres.Options{URL: o.Datastore, PasswordFile: o.DatastorePasswordFile, Logger: logger, Connections: connections}}
+	p.o.AnySearchPath = o.DatastoreName != config.Default().DatastoreName
+	var err error
+	if p.Database, err = postgres.OpenDatabase(ctx, p.o); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// Serve makes the schemas with the given tuning use the pool.
+func (p *Pool) Serve(t *Tuning) { t.Database = p.Database }
+
+// Tuning returns the settings of the pool's connections, for a caller that makes one of its own.
+func (p *Pool) Tuning() Tuning { return p.o }
+
+// StartPatience is how long a server that starts waits for its database.
+const StartPatience = postgres.StartPatience
+
+// AwaitDatabase calls try, and repeats that for up to StartPatience while the database is unavailable. Any other result ends the wait.
+func AwaitDatabase(ctx context.Context, logger *slog.Logger, try func() error) error {
+	return postgres.Await(ctx, logger, try)
+}
+
+// Unavailable reports whether err says that the database is down, starting, full or out of reach.
+func Unavailable(err error) bool { return postgres.Unavailable(err) }
+
+// LockTimedOut reports whether err says that a statement has waited too long for a lock in the database.
+func LockTimedOut(err error) bool { return postgres.LockTimedOut(err) }
+
+// PublicURL returns a database's URL with only those parts that are known to hold no secret. It returns "" if that is not certain.
+func PublicURL(text string) string {
+	u, err := url.Parse(text)
+	if err != nil || u.Scheme == "" || u.Opaque != "" || strings.Contains(u.Path+u.RawQuery+u.Fragment, "@") {
+		return ""
+	}
+	kept := url.Values{}
+	for _, name := range []string{"host", "port", "user", "dbname", "sslmode", "sslrootcert", "sslcert", "sslkey", "passfile", "target_session_attrs", "search_path"} {
+		if value := u.Query().Get(name); value != "" {
+			kept.Set(name, value)
+		}
+	}
+	if u.RawQuery, u.Fragment = strings.ReplaceAll(kept.Encode(), "+", "%20"), ""; u.User != nil {
+		u.User = url.User(u.User.Username())
+	}
+	return u.String()
 }

@@ -2,7 +2,9 @@ package process
 
 import (
 	"context"
+	"crypto/tls"
 	"io/fs"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -11,11 +13,18 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/node/front"
 	"github.com/keelson-io/keelson/internal/node/selfcheck"
 	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/look"
+	"github.com/keelson-io/keelson/internal/status/picture"
 	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/peer"
 )
 
 // This file tests whether a spare could do a leader's work. A member's checks belong to its store, and a spare has none.
@@ -82,4 +91,32 @@ func (p *Process) proveRoom(settings *settingsProof) condition.Evidence {
 		}
 	}
 	return condition.KeptUnless()
+}
+
+// Histories returns the picture of servers with peers, which it asks with the peer certificates of o. It is for a command, and changes no file.
+func Histories(ctx context.Context, o *config.Options, peers selfmanage.Peers) *picture.Picture {
+	return look.Histories(ctx, o.Machine, peers, func() selfmanage.Survey { return askPeers(ctx, o, peers) })
+}
+
+// askPeers returns only silent servers if the certificates are unusable.
+func askPeers(ctx context.Context, o *config.Options, peers selfmanage.Peers) selfmanage.Survey {
+	dialing := peer.Dialing{Machine: o.Machine}
+	if o.PeerTLS.SelfSigns() { // such members verify nothing, and loading would create their certificate
+		dialing.TLS = func() *tls.Config { return &tls.Config{InsecureSkipVerify: true} }
+		return cluster.Survey(ctx, dialing, peers)
+	}
+	network := front.Network{Flags: o, Logger: slog.New(slog.DiscardHandler)}
+	if o.PKIDir != "" {
+		network.PeerName = trust.MemberName
+	}
+	files, err := network.LoadPeerTLS()
+	if err != nil {
+		silent := make(selfmanage.Survey, len(peers))
+		for i, p := range peers {
+			silent[i] = selfmanage.Answer{Peer: p, Err: err}
+		}
+		return silent
+	}
+	dialing.TLS = files.Client.Config
+	return cluster.Survey(ctx, dialing, peers)
 }

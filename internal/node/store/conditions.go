@@ -17,6 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/node/quota"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
@@ -29,7 +30,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file looks for the conditions of a running store that do not follow from its overview. Package health has those that do.
+// The code below looks for the conditions of a running store that do not follow from its overview. Package health has those that do.
 
 const (
 	// checkInterval is the time between two checks, unless a client asks.
@@ -301,4 +302,116 @@ func doubling(q mvcc.Quota, share float64) remedy.Step {
 	add(q.Keys > 0, fmt.Sprint("--keys=", factor*q.Keys))
 	add(q.WriteRate > 0, fmt.Sprintf("--write-rate=%d/s", q.WriteRate))
 	return remedy.Call("raise the quota", words...).Noting("keelson quota list shows all quotas")
+}
+
+// checkMistakes reports one cause at a time, for as long as it lasts and has lately refused a request.
+func (s *Store) checkMistakes(context.Context) []condition.Condition {
+	if s.mistakes.TooLarge() {
+		return []condition.Condition{{
+			Name: condition.ClientsRefused,
+			Text: fmt.Sprintf("the server refuses ordinary requests as too large, because its limit is only %d bytes", s.Settings.RequestLimit()),
+			Plan: remedy.Do(remedy.Set("max-request-bytes", "1572864").Noting("That is etcd's default, in bytes"), remedy.Restart()),
+		}}
+	}
+	ix := s.Data.Index()
+	for _, name := range s.mistakes.Strangers() {
+		if !ix.AuthEnabled() || ix.User(name) != nil || s.opts.Auth.PlanForUser == nil {
+			continue
+		}
+		if plan := s.opts.Auth.PlanForUser(name); plan != nil {
+			text := "the server refuses the client " + printable.Name(name) + ", because authentication is on, and no user has the name in its certificate"
+			return []condition.Condition{{Name: condition.ClientsRefused, Text: text, Plan: plan}}
+		}
+	}
+	return nil
+}
+
+// The code below finds out why a store cannot use a database that others administer.
+
+// obstacleTimeout limits the search for the cause.
+const obstacleTimeout = 500 * time.Millisecond
+
+// obstacleFinder is a log in such a database.
+type obstacleFinder interface {
+	Obstacle(context.Context) (responds bool, _ error)
+	Interceptor(context.Context) error
+}
+
+// diagnosis is what the last check has found out about the database.
+type diagnosis struct {
+	responds bool
+	// cause is "" if it is unknown.
+	cause string
+	plan  remedy.Plan
+}
+
+func (s *Store) databaseRuns() bool {
+	d := s.diagnosis.Load()
+	return d != nil && d.responds
+}
+
+// checkDatabase asks the database only if the store has trouble. It leaves a lost connection to no_leader.
+func (s *Store) checkDatabase(ctx context.Context) []condition.Condition {
+	log, ok := s.log.(obstacleFinder)
+	if !ok || s.opts.Storage.Diagnose == nil || s.HasLeader() && s.failure() == nil {
+		s.diagnosis.Store(nil)
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, obstacleTimeout)
+	defer cancel()
+	responds, err := log.Obstacle(ctx)
+	d := &diagnosis{responds: responds}
+	d.cause, d.plan = s.opts.Storage.Diagnose(err)
+	if s.diagnosis.Store(d); !responds || d.cause == "" {
+		return nil
+	}
+	return planned(condition.StorageFailing, d.cause+", so writes fail", d.plan)
+}
+
+// checkInterceptor looks for a trigger or a rule, but only if the database holds something else than the store has written.
+func (s *Store) checkInterceptor(ctx context.Context) []condition.Condition {
+	log, ok := s.log.(obstacleFinder)
+	err := s.failure()
+	astray := errors.Is(err, drivers.ErrConflict) || errors.Is(err, drivers.ErrCorrupt) || errors.Is(err, drivers.ErrDiverged) ||
+		s.opts.Conditions.Holds(condition.DamagedValue)
+	if !ok || s.opts.Storage.Diagnose == nil || !astray {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, obstacleTimeout)
+	defer cancel()
+	if fault := log.Interceptor(ctx); fault != nil {
+		cause, plan := s.opts.Storage.Diagnose(fault)
+		return planned(condition.StorageFailing, cause, plan.Noting("do this before any repair or restore"))
+	}
+	return nil
+}
+
+// databaseFails returns the condition for an operation that has failed with err, although checkDatabase has reported nothing.
+func (s *Store) databaseFails(err error) []condition.Condition {
+	cause, plan := s.opts.Storage.Diagnose(err)
+	switch d := s.diagnosis.Load(); {
+	case d != nil && !d.responds && !s.HasLeader():
+		cause, plan = d.cause, remedy.Do(remedy.Follow(condition.NoLeader))
+	case d != nil && d.cause != "":
+		cause, plan = d.cause, d.plan
+	}
+	return planned(condition.StorageFailing, "the database fails: "+cmp.Or(cause, etcdv3.Explain(err)), plan)
+}
+
+// whyNoDatabase implements usage.Options.WhyNoLeader. It returns no plan if the last check has found out nothing.
+func (s *Store) whyNoDatabase() (cause string, _ remedy.Plan) {
+	d := s.diagnosis.Load()
+	switch {
+	case d == nil, !d.responds && d.cause == "":
+		return "", nil
+	case !d.responds:
+		return "the server has no connection to its database, so writes fail: " + d.cause, d.plan
+	}
+	const unreadable = "the database runs, but the server cannot read the store's tables, so writes fail"
+	for _, name := range []condition.Name{condition.DamagedValue, condition.StorageFailing} {
+		if s.opts.Conditions.Holds(name) {
+			return unreadable, remedy.Do(remedy.Follow(name))
+		}
+	}
+	return unreadable, d.plan
 }

@@ -33,8 +33,8 @@
 // # The path of a write
 //
 //  1. In package etcdv3, the call passes the steps in unary.go. The step forwardToLeader asks the cluster for the leader.
-//  2. A follower sends the request to the leader's peer port with remoteLeader.Answer (cluster/forward.go).
-//     There service.Answer (cluster/peers.go) passes the request to [etcdv3.Server.Answer].
+//  2. A follower sends the request to the leader's peer port with remoteLeader.Answer (cluster/leadership.go).
+//     There service.Answer (cluster/peerport.go) passes the request to [etcdv3.Server.Answer].
 //  3. On the leader, a handler such as kvServer.Put checks the request and calls [sqllog.Store.Do].
 //  4. The commit loop, [sqllog.Store.Run], evaluates a batch of requests with [mvcc.Evaluate].
 //  5. [raft.Log.Append] in drivers/raft returns when a majority has persisted the batch. See drivers/raft/DESIGN.md.

@@ -98,7 +98,7 @@ type Auth struct {
 	Tokens token.Provider
 	// ClientCertAuth says that client certificates are verified, and so can name a user.
 	ClientCertAuth bool
-	// InitialRootPassword makes the start turn authentication on. A new user root gets this password. See firstroot.go.
+	// InitialRootPassword makes the start turn authentication on. A new user root gets this password. See auth.go.
 	InitialRootPassword string
 	// PlanForUser returns the plan for a client whose certificate has no user, or nil if that may be intended.
 	PlanForUser func(name string) remedy.Plan

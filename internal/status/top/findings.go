@@ -1,14 +1,28 @@
 package top
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
+	"io"
+	"math"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/kube/keyspace"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
+	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
 // The thresholds of the findings that are no conditions.
@@ -114,4 +128,323 @@ func (e *evidence) loops() {
 		e.add("hot_key", command, "%s rewrites %s %s times a second: fix its loop, %s.",
 			writer(managers, note), key, formatRate(float64(k.GetWrites())/e.WindowSeconds), remedy)
 	}
+}
+
+// The code below shows the servers' conditions as findings.
+
+func (e *evidence) conditions() []health.Entry {
+	var overviews []*usagepb.OverviewResponse
+	for _, a := range e.answers {
+		overviews = append(overviews, a.overview)
+	}
+	return health.Join(overviews...)
+}
+
+func (e *evidence) addConditions(entries []health.Entry) {
+	for _, c := range entries {
+		switch {
+		case c.Name == condition.NoBackup: // the head of the report says so
+		case c.Name == condition.AtQuota && slices.ContainsFunc(e.found, func(f Finding) bool { return f.Condition == c.Name }):
+		default:
+			e.found = append(e.found, e.findingOf(c))
+		}
+	}
+}
+
+func (e *evidence) findingOf(c health.Entry) Finding {
+	f := Finding{Kind: cmp.Or(c.Name.Kind().InTop, string(c.Name)), Condition: c.Name, Severity: c.Severity}
+	here := ""
+	if len(e.Servers) == 1 && len(c.Servers) == 1 {
+		here = c.Servers[0]
+	}
+	if len(e.Servers) > 1 && (!c.Name.Kind().OfStore || len(c.Servers) < len(e.answers)) {
+		c.Text += " (reported by " + remedy.List(c.Servers) + ")"
+	}
+	plan := withoutTop(c.Plan).Connected(e.flags)
+	f.Command = remedy.Words(mainCommand(plan)).String()
+	for _, p := range plan.Paragraphs(here) {
+		f.passages = append(f.passages, passage{p.Prose(), p.Command})
+	}
+	text := oneLine(health.Sentence(c.Text) + e.culprit(c.Name))
+	if len(f.passages) == 0 {
+		f.passages = []passage{{text: text}}
+	} else {
+		f.passages[0].text = text + " " + f.passages[0].text
+	}
+	f.Text = joinPassages(f.passages, f.Command)
+	return f
+}
+
+// withoutTop drops the command that the reader is running already.
+func withoutTop(plan remedy.Plan) remedy.Plan {
+	return plan.Map(func(s remedy.Step) remedy.Step {
+		if s.Connects && len(s.Words) > 1 && s.Words[1] == "top" {
+			s.Words, s.Connects = nil, false
+		}
+		return s
+	})
+}
+
+// culprit returns a space and a sentence about the prefix behind a condition, or "".
+func (e *evidence) culprit(name condition.Name) string {
+	switch {
+	case e.Restricted || e.Prefix != "": // the report covers only a part of the store
+	case name == condition.FullSoon && len(e.Writes) > 0:
+		most := slices.MaxFunc(e.Writes, func(a, b Writes) int { return cmp.Compare(a.Bytes, b.Bytes) })
+		return fmt.Sprintf(" The most bytes go to %s.", prefixText(most.Prefix))
+	case (name == condition.NoSpace || name == condition.NearlyFull) && len(e.Space.Children) > 0:
+		largest := e.Space.Children[0]
+		return fmt.Sprintf(" Of the live keys, %s has %s.", prefixText(largest.Prefix), formatBytes(largest.Bytes))
+	}
+	return ""
+}
+
+const (
+	maxFloods     = 3                      // prefixes that are looked at closely
+	sampleSize    = 500                    // changes that show where new keys are
+	sampleTimeout = 500 * time.Millisecond // without a sample, a flood is named by its resource
+)
+
+// byKubernetes reports whether the first manager is part of Kubernetes. Those write thousands of times in an ordinary rollout.
+func byKubernetes(managers []Name) bool {
+	return len(managers) > 0 && slices.Contains([]Name{"kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "k3s"}, managers[0])
+}
+
+// flood is a prefix that keeps gaining keys.
+type flood struct {
+	Writes       // of the whole resource or path
+	where  Space // the narrowest prefix that has most of the new keys
+	cut    bool  // the server knows only the beginning of the prefix
+}
+
+// floods returns the prefixes that keep gaining keys, the fastest first.
+func (c *Collector) floods(ctx context.Context, r *Report, a *answer) []*flood {
+	var suspects []*flood
+	for _, p := range a.activity.GetPrefixes() {
+		w := writesOf(p, a.activity)
+		if w.NewKeys*r.WindowSeconds >= minNewKeys && (unusual(w, p.GetGroup()) || fills(r, w, a.overview)) {
+			suspects = append(suspects, &flood{Writes: w, cut: p.GetGroup().GetCut()})
+		}
+	}
+	slices.SortStableFunc(suspects, func(a, b *flood) int { return cmp.Compare(b.gain(), a.gain()) })
+	found := inParallel(suspects[:min(len(suspects), maxFloods)], func(f *flood) *flood {
+		prefix := f.Prefix
+		if keys, err := c.newKeys(ctx, prefix, r.Time.Add(-stillActive)); len(keys) >= minRecentKeys {
+			prefix = narrow(prefix, keys)
+		} else if err == nil {
+			return nil
+		}
+		f.where.Prefix = prefix
+		return f
+	})
+	return slices.DeleteFunc(found, func(f *flood) bool { return f == nil })
+}
+
+// weigh fills in the space of the floods. It asks only for what the report lacks, because the server walks its index each time.
+func (c *Collector) weigh(ctx context.Context, floods []*flood, known []Space) {
+	for _, f := range floods {
+		if i := slices.IndexFunc(known, func(s Space) bool { return s.Prefix == f.where.Prefix && !s.IsKey }); i >= 0 {
+			f.where = known[i]
+		} else if s, err := c.space(ctx, Query{Prefix: f.where.Prefix, Limit: 1}); err == nil { // else no quota is suggested
+			f.where = s
+		}
+	}
+}
+
+// gain estimates the bytes a second that new keys add.
+func (w Writes) gain() float64 { return w.Bytes * share(w.NewKeys, w.Writes) }
+
+// fills reports whether the new keys of a prefix would soon fill the store.
+func fills(r *Report, w Writes, o *usagepb.OverviewResponse) bool {
+	return health.FullSoon(o) && w.gain()*health.Soon.Seconds() > float64(r.Store.QuotaBytes-r.Store.BytesInUse)
+}
+
+// unusual reports whether a prefix of this kind should not keep gaining keys.
+func unusual(w Writes, g *usagepb.KeyGroup) bool {
+	// Events expire by themselves. Outside of Kubernetes, nothing says what is usual.
+	return len(g.GetResource()) > 0 && string(g.GetResource()) != "events" && !byKubernetes(w.Managers)
+}
+
+// newKeys returns keys below a prefix that were created after a time, and still exist. It looks at the newest changes only.
+// After an error it returns the keys that it has seen.
+func (c *Collector) newKeys(ctx context.Context, prefix Name, since time.Time) (keys []string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	defer cancel()
+	stream, err := historypb.NewHistoryClient(c.source).Changes(ctx, &historypb.ChangesRequest{
+		Keys:  &historypb.Range{Key: []byte(cmp.Or(prefix, "\x00")), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(string(prefix)))},
+		Since: &historypb.Moment{At: &historypb.Moment_UnixMs{UnixMs: since.UnixMilli()}}, NewestFirst: true, Limit: sampleSize, KeysOnly: true,
+	})
+	deleted := map[string]bool{}
+	for err == nil {
+		var resp *historypb.ChangesResponse
+		resp, err = stream.Recv()
+		for _, change := range resp.GetChanges() {
+			switch key := string(change.GetKey()); {
+			case change.GetVersion() == 0:
+				deleted[key] = true
+			case change.GetVersion() == 1 && !deleted[key]:
+				keys = append(keys, key)
+			}
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		return keys, nil
+	}
+	return keys, err
+}
+
+// narrow returns the longest path below prefix that has four fifths of the keys. All keys must begin with prefix.
+func narrow(prefix Name, keys []string) Name {
+	counts := map[string]int{}
+	for _, key := range keys {
+		if rest, ok := strings.CutPrefix(key, string(prefix)); ok {
+			if part, _, ok := strings.Cut(rest, "/"); ok {
+				if counts[part]++; counts[part]*5 >= len(keys)*4 {
+					return narrow(prefix+Name(part)+"/", keys)
+				}
+			}
+		}
+	}
+	return prefix
+}
+
+// maxAtQuota limits the findings about full prefixes.
+const maxAtQuota = 3
+
+// quotas returns the quotas that the user may see.
+func (c *Collector) quotas(ctx context.Context, a *answer) ([]*quotapb.QuotaStatus, error) {
+	if !a.hasLeader() {
+		return nil, nil // the call would wait for one
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
+	defer cancel()
+	resp, err := quotapb.NewQuotaClient(a.conn).List(ctx, &quotapb.QuotaListRequest{Children: maxAtQuota, KnowsExact: true})
+	return resp.GetQuotas(), err
+}
+
+// fullPrefixes names each prefix behind the condition at_quota.
+func (e *evidence) fullPrefixes() {
+	full := 0
+	for _, q := range e.quotas {
+		for _, use := range q.GetUse() {
+			var has string
+			switch limits := q.GetLimits(); {
+			case share(use.GetBytes(), limits.GetBytes()) >= health.NearlyFull:
+				has = formatBytes(use.GetBytes()) + " of " + formatBytes(limits.GetBytes())
+			case share(use.GetKeys(), limits.GetKeys()) >= health.NearlyFull && !limits.GetExact():
+				has = fmt.Sprintf("%d of %s", use.GetKeys(), units.Count(limits.GetKeys(), "key"))
+			default:
+				continue
+			}
+			if full++; full > maxAtQuota {
+				return
+			}
+			if q.GetLimits().GetExact() {
+				e.add("at_quota", e.command("keelson", "quota", "list"), "The key %q has used %s, and writes beyond its quota fail: shrink it, or raise the quota.", use.GetPrefix(), has)
+			} else {
+				e.add("at_quota", e.command("keelson", "quota", "list"), "The prefix %q has used %s, and writes beyond its quota fail: delete keys there, or raise the quota.", use.GetPrefix(), has)
+			}
+		}
+	}
+}
+
+// suggestion is one limit for a prefix, or for an exact key.
+type suggestion struct {
+	exact                  bool
+	bytes, keys, writeRate float64
+}
+
+// vital reports whether a quota of this key or prefix could stop Kubernetes, because no reserve would apply.
+func vital(prefix Name) bool {
+	_, ok := keyspace.ReserveOf(string(prefix))
+	return ok
+}
+
+// quotaCommand returns the command that sets a limit. The command replaces the quota, so it repeats the other limits.
+// It returns "" if the limit is that low already.
+func (e *evidence) quotaCommand(prefix Name, s suggestion) string {
+	if prefix == "" || e.Restricted { // only root sets quotas
+		return ""
+	}
+	var old *quotapb.QuotaLimits
+	for _, q := range e.quotas {
+		if limits := q.GetLimits(); Name(limits.GetPrefix()) == prefix && !limits.GetEach() && limits.GetExact() == s.exact {
+			old = limits
+		}
+	}
+	var limits []string
+	if s.exact {
+		limits = append(limits, "--exact")
+	}
+	for _, l := range []struct {
+		flag, unit string
+		old        int64
+		new        float64
+	}{{"--bytes", "", old.GetBytes(), s.bytes}, {"--keys", "", old.GetKeys(), s.keys}, {"--write-rate", "/s", old.GetWriteRate(), s.writeRate}} {
+		text := roundSize(l.new)
+		if l.flag == "--keys" {
+			text = strconv.FormatInt(int64(l.new), 10)
+		}
+		rounded, _ := units.ParseSize(text)
+		switch {
+		case l.new > 0 && l.old > 0 && l.old <= rounded:
+			return ""
+		case l.new > 0:
+			limits = append(limits, l.flag, text+l.unit)
+		case l.old > 0:
+			limits = append(limits, l.flag, strconv.FormatInt(l.old, 10)+l.unit)
+		}
+	}
+	if prefix[0] == '-' {
+		return remedy.Words(slices.Concat([]string{"keelson", "quota", "set"}, limits, e.flags, []string{"--", string(prefix)})).String()
+	}
+	return e.command(append([]string{"keelson", "quota", "set", string(prefix)}, limits...)...)
+}
+
+// roundSize returns a size as a flag takes it, rounded up to two digits and to at least 1kB.
+func roundSize(n float64) string {
+	step := math.Pow(10, max(3, math.Floor(math.Log10(max(n, 1)))-1))
+	n = max(1, math.Ceil(n/step)) * step
+	unit := min(int(math.Log10(n)+1e-9)/3, 4)
+	return fmt.Sprintf("%g%s", n/math.Pow(1000, float64(unit)), []string{"B", "kB", "MB", "GB", "TB"}[unit])
+}
+
+// passage is some prose, and the command to which it leads. Both are safe to print.
+type passage struct{ text, command string }
+
+func oneLine(text string) string { return printable.Escape(strings.ReplaceAll(text, "\n", " ")) }
+
+// mainCommand returns the command for a finding's JSON: the plan's released command, or else one that accepts a loss.
+// A script may run it without reading the ways.
+func mainCommand(plan remedy.Plan) []string {
+	if _, command := plan.Released(""); len(command) > 0 {
+		return command
+	}
+	for _, way := range slices.Backward(plan) {
+		if len(way.Steps) == 0 {
+			continue
+		}
+		if last := way.Steps[len(way.Steps)-1]; !last.Connects && len(last.Words) > 2 && last.Words[0] == "keelson" && last.Words[2] == "accept" {
+			return last.Words
+		}
+	}
+	return nil
+}
+
+// joinPassages returns the passages on one line. It leaves out the command apart, if that is the only one.
+func joinPassages(all []passage, apart string) string {
+	alone := !slices.ContainsFunc(all, func(p passage) bool { return p.command != "" && p.command != apart })
+	var parts []string
+	for i, p := range all {
+		switch {
+		case p.command == "":
+		case alone && i == len(all)-1:
+		case i < len(all)-1:
+			p.text += " " + p.command + "."
+		default:
+			p.text += " " + p.command
+		}
+		parts = append(parts, p.text)
+	}
+	return strings.Join(parts, " ")
 }

@@ -1,8 +1,12 @@
 package usage
 
 import (
+	"cmp"
 	"context"
+	"math"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -10,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -193,3 +198,226 @@ func (s *Service) countOld(ctx context.Context, o *usagepb.OverviewResponse) boo
 
 // EndConditions clears what Check has found, for good. The list may outlive the store.
 func (s *Service) EndConditions() { s.judged.end() }
+
+// takeoverMS is the time that a server which comes into charge has to find the backups that another has made.
+const takeoverMS = 120_000
+
+// verdicts reports the conditions that follow from overviews. Checks overlap, and each may fail to measure something. So for each
+// measure, the latest check that has it decides.
+type verdicts struct {
+	part         *condition.Part
+	whyNoLeader  func() (string, remedy.Plan) // may be nil
+	setup        func() health.Setup          // may be nil
+	repairBackup func() remedy.Plan           // may be nil
+	begun        atomic.Int64                 // numbers the checks
+
+	mu sync.Mutex
+	// by has the deciding check of each measure.
+	by [condition.Bases]struct {
+		number int64
+		found  []condition.Condition
+	}
+	standbyAt int64 // the last time at which this server was not in charge of the backups
+	ended     bool
+}
+
+// unmeasured says what an overview lacks.
+type unmeasured struct{ size, old bool }
+
+func (v *verdicts) report(number int64, o *usagepb.OverviewResponse, lacks unmeasured) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.ended {
+		return
+	}
+	var found [condition.Bases][]condition.Condition
+	takingOver := v.takingOver(o)
+	var setup health.Setup
+	if v.setup != nil {
+		setup = v.setup()
+	}
+	for _, c := range setup.Judge(o) {
+		if c.Name == condition.NoLeader && v.whyNoLeader != nil {
+			switch cause, plan := v.whyNoLeader(); {
+			case o.SharedDatabase && plan == nil:
+			case o.SharedDatabase:
+				c.Text, c.Plan = cause, plan
+			case cause != "":
+				c.Text, c.Plan = c.Text+": "+cause, plan
+			default:
+				c.Plan = plan
+			}
+		}
+		switch {
+		case c.Name != condition.BackupFailing && c.Name != condition.BackupLate:
+		case o.SharedDatabase && !slices.ContainsFunc(o.Servers, (*usagepb.Server).GetLeader): // the backup cannot read the store
+			c.Plan = remedy.Do(remedy.Follow(condition.NoLeader))
+		case v.repairBackup != nil:
+			c.Plan = v.repairBackup()
+		}
+		if c.Name != condition.BackupLate || !takingOver {
+			basis := c.Name.Kind().Basis
+			found[basis] = append(found[basis], c)
+		}
+	}
+	var all []condition.Condition
+	for b, lacking := range [condition.Bases]bool{condition.BySize: lacks.size, condition.ByOldVersions: lacks.old} {
+		if !lacking && number > v.by[b].number {
+			v.by[b].number, v.by[b].found = number, found[b]
+		}
+		all = append(all, v.by[b].found...)
+	}
+	v.part.Report(all...)
+}
+
+// takingOver reports whether the age of a backup may only be out of date, because another server was in charge until lately.
+func (v *verdicts) takingOver(o *usagepb.OverviewResponse) bool {
+	now := o.GetResponder().GetNowUnixMs()
+	if !o.ScheduledBackup.GetInCharge() && !o.ContinuousBackup.GetInCharge() {
+		v.standbyAt = now
+	}
+	return now-v.standbyAt < takeoverMS && !o.ScheduledBackup.GetFailing() && !o.ContinuousBackup.GetFailing()
+}
+
+func (v *verdicts) end() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.ended = true
+	v.part.Report()
+}
+
+const (
+	// rowBytes estimates what an entry of the log takes beside its key and value.
+	rowBytes = 64
+	// growthMS is the window of the growth. With less than minGrowthMS of it there is no estimate.
+	growthMS, minGrowthMS = 60_000, 5_000
+	// kubeCompactionMS is how often Kubernetes' API server compacts by default.
+	kubeCompactionMS = 300_000
+)
+
+// trend has what the growth is estimated from. Times are in milliseconds.
+//
+// The size of the database is no good basis: it rises and falls with each compaction, and it lags behind the writes. So the growth is
+// that of the live keys, as long as compactions come in time to free the old versions. Otherwise every write counts.
+type trend struct {
+	now, started int64
+	// written is the sum of the writes in the last "measured" milliseconds.
+	written  writeCounts
+	measured int64
+	// These are the times of the last two compactions that the server has seen, or 0.
+	compactedAt, compactedBefore int64
+	// everCompacted is set if the store has a compact revision. autoEvery is the period of the automatic compaction, or 0.
+	everCompacted bool
+	autoEvery     int64
+	// room is the quota minus the size in use.
+	room     int64
+	hasQuota bool
+}
+
+func (w *writes) trend(now, started int64) trend {
+	in := windowOf(now, growthMS)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	t := trend{now: now, started: started, measured: now - max(in.from, started), compactedAt: w.compactedAt, compactedBefore: w.compactedBefore}
+	if w.recent != nil {
+		t.written = w.recent.total.sum(in)
+	}
+	return t
+}
+
+// nextCompaction returns the time until the next compaction. The second result is false if none is expected, or if two were missed.
+func (t trend) nextCompaction() (int64, bool) {
+	every := cmp.Or(t.autoEvery, kubeCompactionMS)
+	if t.compactedBefore != 0 {
+		every = t.compactedAt - t.compactedBefore
+	}
+	last := cmp.Or(t.compactedAt, t.started)
+	expected := (t.everCompacted || t.autoEvery > 0) && t.now-last < 3*max(every, kubeCompactionMS)
+	return max(last+every-t.now, 0), expected
+}
+
+// growth returns nil if too little time was measured.
+func (t trend) growth() *usagepb.Growth {
+	if t.measured < minGrowthMS {
+		return nil
+	}
+	w := t.written
+	perMS := float64(w.bytes+rowBytes*w.writes) / float64(t.measured)
+	// Right after a compaction the size still includes what the compaction is about to free.
+	settled := t.now-t.compactedAt > growthMS
+	if wait, expected := t.nextCompaction(); expected && !(t.hasQuota && settled && perMS*float64(wait) >= float64(t.room)) {
+		perMS = float64(w.live+rowBytes*(w.newKeys-w.deletes)) / float64(t.measured)
+	}
+	g := &usagepb.Growth{BytesPerSecond: perMS * 1000, MeasuredMs: t.measured}
+	if t.hasQuota && perMS > 0 {
+		// The upper limit keeps the result within a time.Duration.
+		g.FullInMs = int64(min(max(float64(t.room)/perMS, 1), math.MaxInt64/2e6))
+	}
+	return g
+}
+
+// syncBounds are the upper bounds of the buckets, in microseconds. A longer sync counts for the last one.
+var syncBounds = [...]int64{
+	100, 200, 500, 1e3, 2e3, 3e3, 5e3, 7e3, 10e3, 15e3, 25e3, 50e3, 100e3, 250e3, 500e3, 1e6, 2e6, 5e6, 10e6, 60e6, 3600e6,
+}
+
+type syncCounts [len(syncBounds)]uint32
+
+// syncs is a histogram of the recent syncs of the disk.
+type syncs struct {
+	mu     sync.Mutex
+	recent *[periods]cell[syncCounts]
+}
+
+// Synced records the duration of a sync that made writes durable.
+func (c *Counters) Synced(took time.Duration) {
+	now, s := c.unixMS(), &c.syncs
+	c.use(now)
+	bucket, _ := slices.BinarySearch(syncBounds[:len(syncBounds)-1], took.Microseconds())
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.recent == nil {
+		s.recent = new([periods]cell[syncCounts])
+	}
+	current(s.recent[:], now/periodMS)[bucket]++
+}
+
+func (s *syncs) forget() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.recent = nil
+}
+
+// report returns nil if the window has no sync.
+func (s *syncs) report(w window) *usagepb.SyncTime {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.recent == nil {
+		return nil
+	}
+	var t usagepb.SyncTime
+	var sums [len(syncBounds)]int64
+	for period := range w.each(periodMS) {
+		for i, n := range valueAt(s.recent[:], period) {
+			sums[i] += int64(n)
+			t.Count += int64(n)
+		}
+	}
+	if t.Count == 0 {
+		return nil
+	}
+	below := int64(0)
+	for i, n := range sums {
+		if below*2 < t.Count {
+			t.MedianUs = syncBounds[i]
+		}
+		if below*100 < t.Count*99 {
+			t.P99Us = syncBounds[i]
+		}
+		if n > 0 {
+			t.MaxUs = syncBounds[i]
+		}
+		below += n
+	}
+	return &t
+}

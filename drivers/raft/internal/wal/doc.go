@@ -15,7 +15,7 @@
 // and leftovers of another segment are never mistaken for a frame. A frame is called "proven" once it is known to be on disk, and
 // "unproven" until then.
 //
-// Frames up to 1 MiB are written as whole sectors, so that they can bypass the page cache (sectors.go, Options.Direct).
+// Frames up to 1 MiB are written as whole sectors, so that they can bypass the page cache (write.go, Options.Direct).
 // Reads use the page cache.
 //
 // # Writing
@@ -51,7 +51,7 @@
 // The first needed segment and all later ones must exist. All their frames must be valid, except for torn (partly written) frames
 // after the last segment's initial content. If Open finds any other defect, it returns an error and does not shorten the log.
 //
-// end.go tells a torn end from a damaged one, and reports a Doubt if synced frames could be missing. stop.go detects files from
+// end.go tells a torn end from a damaged one, and reports a Doubt if synced frames could be missing. end.go detects files from
 // different moments. dir.go replaces a whole log atomically.
 //
 // # Failure model

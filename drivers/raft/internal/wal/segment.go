@@ -4,11 +4,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"syscall"
+	"time"
 
+	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/node/datadir"
@@ -204,4 +208,213 @@ func readAll(f file, buf []byte) ([]byte, error) {
 		return buf, err
 	}
 	return buf, nil
+}
+
+const (
+	// smallBytes is the size of the first segment after Open, with Options.Small.
+	smallBytes = 128 << 10
+	// A segment that fills within growWithin is followed by one that is growth times as large, up to Options.SegmentBytes.
+	growth     = 4
+	growWithin = time.Minute
+)
+
+// firstBytes returns the size at which the first segment after Open is closed.
+func (o Options) firstBytes() int64 {
+	if o.Small {
+		return min(smallBytes, o.SegmentBytes)
+	}
+	return o.SegmentBytes
+}
+
+// withReserve returns a segment's size plus a reserve. The reserve almost always lets Compact and SetSnapshot succeed on a full disk.
+func withReserve(size int64) int64 { return size + min(64<<10, size/4) }
+
+// closedAt returns the size at which a segment is closed, given the length of its file. It holds whatever the writer's Options.Small was.
+func (o Options) closedAt(length int) int64 {
+	for size := int64(smallBytes); size < o.SegmentBytes; size *= growth {
+		if withReserve(size) == int64(length) {
+			return size
+		}
+	}
+	return o.SegmentBytes
+}
+
+// SegmentBytes returns the size at which the current segment is closed.
+func (w *WAL) SegmentBytes() int64 { return max(w.grown.Load(), w.o.firstBytes()) }
+
+// Segments returns the number of the log's files.
+func (w *WAL) Segments() int {
+	w.mu.RLock()
+	defer w.mu.RUnlock()
+	return len(w.segments)
+}
+
+// allocated returns the length of the current segment's file, if that is preallocated.
+func (w *WAL) allocated() int64 { return withReserve(w.SegmentBytes()) }
+
+// nextBytes returns the size for the next segment. The argument is the size of the frame that will begin it.
+func (w *WAL) nextBytes(frame int64) int64 {
+	size := w.SegmentBytes()
+	if !w.fresh && w.end+frame > size && time.Since(w.begun) < growWithin {
+		return min(growth*size, w.o.SegmentBytes)
+	}
+	return size
+}
+
+type file interface {
+	ReadAt(p []byte, off int64) (int, error)
+	WriteAt(p []byte, off int64) (int, error)
+	// WriteSectors is like WriteAt, but bypasses the page cache if it can. The data is still not durable before a sync.
+	WriteSectors(p []byte, off int64) (int, error)
+	Truncate(size int64) error
+	// Sync is fsync, and Datasync is fdatasync.
+	Sync() error
+	Datasync() error
+	// Allocate reserves disk space for the first size bytes, and extends the file if needed.
+	Allocate(size int64) error
+	// Uncache drops the file's pages from the system's cache, if it can.
+	Uncache()
+	Size() (int64, error)
+	Stat() (os.FileInfo, error)
+	// IsAt reports whether a path still leads to this file.
+	IsAt(path string) bool
+	Close() error
+}
+
+// An opener opens the files of segments.
+type opener struct {
+	readOnly bool
+	written  func(bytes int, took time.Duration) // see Options.Written
+}
+
+func (o opener) open(path string) (file, error) {
+	if !o.readOnly {
+		return o.openWritable(path, 0)
+	}
+	f, err := disk.OpenFile(path, os.O_RDONLY, 0)
+	if err != nil {
+		return nil, err
+	}
+	return osFile{File: f}, nil
+}
+
+// create creates or truncates a file, and opens it.
+func (o opener) create(path string) (file, error) {
+	return o.openWritable(path, os.O_CREATE|os.O_TRUNC)
+}
+
+func (o opener) openWritable(path string, flags int) (file, error) {
+	f, err := disk.OpenFile(path, os.O_RDWR|flags, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	keepAccessTime(f)
+	plain := osFile{File: f, direct: openDirect(path)}
+	if o.written == nil {
+		return plain, nil
+	}
+	return countedFile{plain, o.written}, nil
+}
+
+// countedFile reports the size and duration of each write.
+type countedFile struct {
+	file
+	written func(bytes int, took time.Duration)
+}
+
+func (f countedFile) WriteAt(p []byte, off int64) (int, error) {
+	return f.count(f.file.WriteAt, p, off)
+}
+
+func (f countedFile) WriteSectors(p []byte, off int64) (int, error) {
+	return f.count(f.file.WriteSectors, p, off)
+}
+
+func (f countedFile) count(write func([]byte, int64) (int, error), p []byte, off int64) (int, error) {
+	start := time.Now()
+	n, err := write(p, off)
+	f.written(n, time.Since(start))
+	return n, err
+}
+
+func listDir(dir string) ([]string, error) {
+	entries, err := os.ReadDir(dir)
+	names := make([]string, 0, len(entries))
+	for _, e := range entries {
+		names = append(names, e.Name())
+	}
+	return names, err
+}
+
+type osFile struct {
+	*disk.File
+	direct *disk.File // the same file, opened for direct I/O; nil if the file system does not support that
+}
+
+func (f osFile) WriteSectors(p []byte, off int64) (int, error) {
+	if f.direct != nil {
+		// Fall back to a normal write after EINVAL. That error means that the write is not aligned, for example because a limit on
+		// the file's size has shortened the write.
+		if n, err := f.direct.WriteAt(p, off); !errors.Is(err, syscall.EINVAL) {
+			return n, err
+		}
+	}
+	return f.WriteAt(p, off)
+}
+
+func (f osFile) Close() error {
+	if f.direct == nil {
+		return f.File.Close()
+	}
+	return errors.Join(f.direct.Close(), f.File.Close())
+}
+
+func (f osFile) Size() (int64, error) {
+	info, err := f.Stat()
+	if err != nil {
+		return 0, err
+	}
+	return info.Size(), nil
+}
+
+func (f osFile) IsAt(path string) bool {
+	if sameInode(f.File, path) {
+		return true
+	}
+	own, err := f.Stat()
+	named, namedErr := os.Stat(path)
+	return err == nil && namedErr == nil && os.SameFile(own, named)
+}
+
+// classify wraps a file system error in the matching sentinel error of package drivers.
+func classify(err error) error {
+	switch errno, _ := errors.AsType[syscall.Errno](err); errno {
+	case syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG:
+		return fmt.Errorf("%w: free up space on its file system: %w", drivers.ErrNoSpace, err)
+	case syscall.EROFS, syscall.EACCES, syscall.EPERM:
+		return fmt.Errorf("%w: check the owner and mode of the Raft log's directory, and how its file system is mounted: %w", drivers.ErrReadOnly, err)
+	}
+	return err
+}
+
+func isNoSpace(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EFBIG)
+}
+
+// removeAll deletes a directory and its files. A missing directory is not an error.
+func removeAll(dir string) error {
+	there, err := datadir.Exists(dir)
+	if err != nil || !there {
+		return err
+	}
+	names, err := listDir(dir)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := disk.RemoveFile(filepath.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	return disk.RemoveFile(dir)
 }

@@ -1,3 +1,15 @@
+// Package loss records in a shared log that the log has lost acknowledged writes, until an operator accepts that.
+//
+// Only a server that has seen the lost entries can know of them. It is the detector, and it leaves a mark for the others.
+//
+// The mark is an entry of the log: a CORRUPT alarm whose member ID holds the highest revision that the detector has seen. So it needs no
+// table or privilege, every later append has seen it, and servers that do not know it refuse requests too. [Detector.MarkIfLost] writes
+// the mark, and [Accept] removes it.
+//
+// The log also records the database in which it lies (mvcc.Home). A server that starts in another one, and remembers nothing, raises the
+// revision. That raise settles no loss: nobody has reported one, so a detector still marks the log.
+//
+// The package knows no SQL, flag or running server. Its functions may run beside a store that has the same log open and does not append.
 package loss
 
 import (
@@ -5,6 +17,8 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
+	"log/slog"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -12,8 +26,68 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
+
+// The member ID of a mark has a tag in its top 16 bits, and the revision below. Another format needs another tag.
+const (
+	markTag     = 0x4c31 << 48 // the two ASCII characters L and 1
+	maxRevision = 1<<48 - 1    // a higher revision is stored as this one
+)
+
+// ErrSettled says that a loss is over. The server's index is of no use any more, so the server must load the log again.
+var ErrSettled = errors.New("the loss of writes is settled, and the server must start again")
+
+// Error says that a log has a mark. It wraps drivers.ErrDiverged.
+type Error struct {
+	// Revision is the highest revision that a detector has seen.
+	Revision int64
+}
+
+func (e *Error) Error() string {
+	return fmt.Sprintf("the database has lost acknowledged writes, after clients had seen revision %d", e.Revision)
+}
+
+func (e *Error) Unwrap() error { return drivers.ErrDiverged }
+
+// Check returns an *Error if one of the alarms is a mark, and otherwise nil.
+func Check(alarms []mvcc.Alarm) error {
+	if revision := Marked(alarms); revision > 0 {
+		return &Error{revision}
+	}
+	return nil
+}
+
+// CheckLog is like Check, for a log that no store has loaded.
+func CheckLog(ctx context.Context, log drivers.Shared) error {
+	w := NewDetector(log, Seen{})
+	if err := w.read(ctx, drivers.End{}); err != nil || w.marked() == 0 {
+		return err
+	}
+	return &Error{w.marked()}
+}
+
+// Marked returns the highest revision among the marks in a list of alarms, or 0.
+func Marked(alarms []mvcc.Alarm) (revision int64) {
+	for _, a := range alarms {
+		revision = max(revision, markOf(a))
+	}
+	return revision
+}
+
+// markOf returns the revision of a mark, or 0 for any other alarm.
+func markOf(a mvcc.Alarm) int64 {
+	if a.Type != int32(pb.AlarmType_CORRUPT) || a.Member&^maxRevision != markTag {
+		return 0
+	}
+	return int64(a.Member & maxRevision)
+}
+
+func markRequest(action pb.AlarmRequest_AlarmAction, revision int64) *pb.AlarmRequest {
+	return &pb.AlarmRequest{Action: action, Alarm: pb.AlarmType_CORRUPT, MemberID: markTag | uint64(min(revision, maxRevision))}
+}
 
 // pollInterval is how often Await looks at the log.
 const pollInterval = 500 * time.Millisecond
@@ -217,4 +291,91 @@ func newBatch(entries []drivers.Entry, stamp func(*drivers.BatchID)) *drivers.Ba
 	_, _ = rand.Read(batch.ID[:]) // it never fails
 	stamp(&batch.ID)
 	return batch
+}
+
+// acceptAttempts bounds the conflicts with other servers. Those of a marked log hardly append.
+const acceptAttempts = 5
+
+// Accepted is the result of Accept.
+type Accepted struct {
+	// Kept is the revision that the log had. Seen is the highest that clients are known to have seen, or 0 if nothing was lost.
+	Kept, Seen int64
+	// Revision is the new revision, or 0 if nothing was changed.
+	Revision int64
+	// Standby is set if the store is a copy. Its revision stays, because a copy makes no revision of its own.
+	Standby bool
+}
+
+// Accept settles the loss of a log. It raises the revision, compacts there and removes the marks in one batch, so that a crash cannot leave
+// an unmarked log at the old revision.
+//
+// seen is a lost revision that the caller knows of by other means, or 0. Without that and without a mark, Accept changes nothing.
+func Accept(ctx context.Context, log drivers.Log, seen int64, now time.Time) (a Accepted, err error) {
+	for range acceptAttempts {
+		if a, err = accept(ctx, log, seen, now); !errors.Is(err, drivers.ErrConflict) {
+			break
+		}
+	}
+	return a, err
+}
+
+// Preview returns what Accept would return for the log's own marks. It only reads.
+func Preview(ctx context.Context, log drivers.Log, now time.Time) (Accepted, error) {
+	store, err := sqllog.Open(ctx, sqllog.Options{Log: log, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return Accepted{}, err
+	}
+	defer store.Close()
+	return plan(store.Index(), 0, now), nil
+}
+
+func plan(ix *mvcc.Index, seen int64, now time.Time) Accepted {
+	a := Accepted{Kept: ix.Rev, Seen: max(seen, Marked(ix.Alarms())), Standby: ix.Standby().Active()}
+	switch {
+	case a.Seen > 0 && a.Standby:
+		a.Revision = a.Kept
+	case a.Seen > 0:
+		a.Revision = headroom.First(headroom.Restored, max(a.Kept, a.Seen), now)
+	}
+	return a
+}
+
+func accept(ctx context.Context, log drivers.Log, seen int64, now time.Time) (Accepted, error) {
+	store, err := sqllog.Open(ctx, sqllog.Options{Log: log, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return Accepted{}, err
+	}
+	defer store.Close()
+	ix := store.Index()
+	a := plan(ix, seen, now)
+	if a.Seen == 0 {
+		return a, nil
+	}
+	var requests []any
+	for _, alarm := range ix.Alarms() {
+		if revision := markOf(alarm); revision > 0 {
+			requests = append(requests, markRequest(pb.AlarmRequest_DEACTIVATE, revision))
+		}
+	}
+	requests = append(requests, &mvcc.Bump{By: max(a.Revision, a.Kept+1, a.Seen+1) - ix.Rev}) // a standby only notes that revision
+	if db, ok := log.(interface {
+		Home(context.Context) (int64, error)
+	}); ok { // or the next start would raise again
+		name, err := db.Home(ctx)
+		if err != nil {
+			return Accepted{}, err
+		}
+		requests = append(requests, &mvcc.Home{Name: name})
+	}
+	env := mvcc.Env{Corrupt: func(*mvcc.Index) bool { return false }, NewGeneration: lineage.NewID}
+	for range requests {
+		env.Callers = append(env.Callers, mvcc.ServerItself)
+	}
+	b, results := mvcc.Evaluate(ix, env, requests)
+	for _, r := range results {
+		if r.Err != nil {
+			return Accepted{}, r.Err
+		}
+	}
+	return a, log.Append(ctx, ix.End, newBatch(b.Entries(), b.Stamp))
 }

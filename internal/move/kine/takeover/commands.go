@@ -1,14 +1,22 @@
 package takeover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
+	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
 // This file has the commands accept, release and drop for kine's SQLite file.
@@ -149,4 +157,154 @@ func ExplainStart(ctx context.Context, o Options, failure error) error {
 		return nil
 	})
 	return failure
+}
+
+// Drop removes kine's rows for good, if the store is sound. The table stays blocked. In SQLite, Release refuses from then on.
+func Drop(ctx context.Context, o Options) error {
+	o.IfThere = true
+	return o.withLock(ctx, func(s *tableAndStore) error {
+		switch {
+		case s.File != "":
+			return s.dropFile(ctx)
+		case s.status.Phase != kinetable.Owned:
+			return errNotTakenOver
+		case !s.hasStore:
+			return s.errNoStore()
+		}
+		if err := s.checkTable(ctx); err != nil {
+			return err
+		}
+		if _, err := s.checkDroppable(ctx, s.status.BlockedAt); err != nil || s.DryRun {
+			return err
+		}
+		return s.dropRows(ctx)
+	})
+}
+
+var errNotTakenOver = errors.New("this database still belongs to kine: Keelson has not taken over its data")
+
+// checkDroppable returns an error unless the store can replace a table with this revision. It returns the store's revision.
+func (s *tableAndStore) checkDroppable(ctx context.Context, table int64) (int64, error) {
+	if err := s.checkMount(); err != nil {
+		return 0, fmt.Errorf("kine's rows may be the only lasting copy: %w", err)
+	}
+	log, err := s.openStore(ctx)
+	if errors.Is(err, drivers.ErrLocked) {
+		return 0, fmt.Errorf("stop Keelson first: %w", err)
+	}
+	if err != nil {
+		return 0, err
+	}
+	revision, err := s.checkSound(ctx, log)
+	if err == nil && revision < table {
+		err = fmt.Errorf("the store %s is older than kine's table: it is at revision %d, and the table at %d", s.store.name(), revision, table)
+	}
+	return revision, errors.Join(err, log.Close())
+}
+
+func (s *tableAndStore) dropRows(ctx context.Context) error {
+	err := s.table.Drop(ctx)
+	s.warnUnnoted(s.table.NoteTable(ctx, s.store.name())) // a drop that fails may have written the table too
+	return err
+}
+
+// openStore opens the store for reading, with its Raft log.
+func (s *tableAndStore) openStore(ctx context.Context) (datastore.Log, error) {
+	if in, ok := s.store.(schema); ok {
+		in.opts.ReadOnly = true
+		return postgres.Open(ctx, in.opts)
+	}
+	return datastore.Open(ctx, config.Options{DataDir: s.store.name()}, slog.New(slog.DiscardHandler), true)
+}
+
+// checkSound examines the store as "keelson check" does, and returns its revision.
+func (s *tableAndStore) checkSound(ctx context.Context, log datastore.Log) (int64, error) {
+	var first verify.Finding
+	sum, err := verify.Walk(ctx, log, verify.Options{Report: func(f verify.Finding) { first = cmp.Or(first, f) }})
+	switch {
+	case err != nil:
+		return 0, fmt.Errorf("the store %s is damaged, or cannot be read: %w", s.store.name(), err)
+	case sum.Findings > 0:
+		return sum.Revision, fmt.Errorf("the store %s is damaged: %v (keelson check lists all faults)", s.store.name(), first)
+	case log.LostRaftLog():
+		return 0, fmt.Errorf("the store %s is damaged: its Raft log is missing", s.store.name())
+	}
+	return sum.Revision, nil
+}
+
+// errDropped refuses Release after Drop in SQLite.
+func (s *tableAndStore) errDropped() error {
+	if s.hasStore && s.marks.Off == kinetable.OffByVariable {
+		return fmt.Errorf("only the store has the keys at present. Start keelson kine without %s=off, and stop it. kine can then start on the file", FileVariable)
+	}
+	return fmt.Errorf("its rows were dropped, so kine would begin with an empty store. To go back to kine, make a new table: keelson migrate --from %s --to kine+sqlite:NEW.db --yes --renumber", condition.Command("dir:"+s.store.name()))
+}
+
+// releaseTable is Release in Postgres. It takes one transaction, so a crash leaves the data with either Keelson or kine.
+func (s *tableAndStore) releaseTable(ctx context.Context) (r Released, err error) {
+	r = Released{WasBlocked: s.status.Phase != kinetable.Free || s.status.Sealed, Revision: s.status.Revision}
+	refused := s.checkTable(ctx) != nil
+	served := s.hasStore || s.status.Phase == kinetable.Owned
+	switch {
+	case !s.status.Exists && !r.WasBlocked && !refused:
+		return r, errNoTable
+	case !served && s.DryRun:
+		return r, nil
+	case !served:
+		return r, s.table.Unblock(ctx)
+	case s.status.Exists && !s.status.Sealed: // a running kine cannot follow a raise
+		if err := s.table.Unused(ctx); err != nil {
+			return r, err
+		}
+	}
+
+	h := kinetable.Handover{Revision: s.status.Revision}
+	var reached int64 // if it stays unknown, the clock stands in for it
+	var data *sqllog.Store
+	unread := s.errNoStore()
+	if s.hasStore {
+		h.Store = s.store.name()
+		log, err := s.openStore(ctx)
+		if unread = err; err == nil {
+			defer log.Close()
+			if reached, unread = s.checkSound(ctx, log); unread == nil {
+				data, unread = sqllog.Open(ctx, sqllog.Options{Log: log, Logger: s.Logger})
+			}
+		}
+	}
+	switch {
+	case unread != nil:
+		r.Lacks = fmt.Sprintf("The table lacks all writes since the takeover, because %v.", unread)
+	case refused:
+		r.Lacks = "The table was dropped or replaced, so it does not get the store's keys."
+	default:
+		h.Freeze = postgres.FreezeSQL(h.Store, data.Index().End.Position)
+		if data.Index().AuthEnabled() {
+			r.Lacks = "The store has authentication on, but kine has no users, and shows all keys to every client."
+		}
+		if reached != s.status.Revision {
+			h.Keys = func(add func(*kinetable.KeptKey) error) error {
+				return mirror.Keys(ctx, mirror.Source{Index: data.Index, Values: data.PastValues}, add)
+			}
+		}
+	}
+	// The table keeps its revision and its history only if the store is known to have taken no writes.
+	if h.Keys != nil || unread != nil || refused {
+		if h.Revision, err = s.raisedAbove(max(reached, s.status.Revision)); err != nil {
+			return r, err
+		}
+	}
+	r.Revision, r.Store = h.Revision, h.Store
+	switch {
+	case s.DryRun:
+		return r, nil
+	case r.Lacks != "" && !s.AcceptLoss:
+		return r, fmt.Errorf("nothing was changed. %s Add --yes to accept that", r.Lacks)
+	case s.hasStore:
+		if h.Aside, err = s.store.(schema).asideName(ctx); err != nil {
+			return r, err
+		}
+	}
+	r.Store = h.Aside
+	return r, s.table.HandOver(ctx, s.status, h)
 }

@@ -1,7 +1,10 @@
 package takeover
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -22,7 +25,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file gathers the facts for package statefile, and puts its refusals into words.
+// The code below gathers the facts for package statefile, and puts its refusals into words.
 
 // fileFacts is what is known of kine's SQLite file, and of the store's record of it.
 type fileFacts struct {
@@ -293,4 +296,152 @@ func (s *tableAndStore) refusal(why string) error {
 		useFile = "To begin with an empty store, remove the file"
 	}
 	return fmt.Errorf("the store %s is missing, and %s %s. Restore the store from a backup. %s", s.dataDir(), s.File, why, useFile)
+}
+
+// The code below reads the note that release 0.5 keeps of kine's file. The note shows whether a file of that release is an old copy.
+//
+// Each start and each stop of 0.5 writes a higher serial number into the file, and then into the note. A file with a lower number is an
+// old copy. Until a clean stop, a copy from the present run has the right number. So the note also has the file's inode and header.
+
+type note struct {
+	// Serial is the number that was last written into the file.
+	Serial int64 `json:"serial"`
+	// Serving is set from a start until a clean stop.
+	Serving bool `json:"serving"`
+	// Found is foundPutBack if 0.5 has found a copy that nobody has accepted.
+	Found int `json:"found"`
+	// File and Anchor were read after the Serial was written.
+	File   notedFile `json:"file"`
+	Anchor string    `json:"anchor"`
+}
+
+const foundPutBack = 2
+
+type notedFile struct {
+	Inode uint64 `json:"inode"`
+	// Changes and Schema are counters in SQLite's header. They only grow, and SQLite begins them anew in a copy that it makes.
+	Changes uint32 `json:"changes"`
+	Schema  uint32 `json:"schema"`
+	// InWALMode is from the header too. A file that is not in that mode has no WAL of its own.
+	InWALMode bool `json:"-"`
+}
+
+// readNoted must not run while this process has the database open: closing a file drops SQLite's locks.
+func readNoted(path string) (notedFile, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return notedFile{}, err
+	}
+	defer f.Close()
+	const modeAt, changesAt, schemaAt, walMode = 19, 24, 40, 2
+	var header [100]byte
+	if _, err = f.ReadAt(header[:], 0); err == nil && !bytes.HasPrefix(header[:], []byte("SQLite format 3\x00")) {
+		err = kinetable.ErrDamaged
+	}
+	return notedFile{statFile(path).Inode, binary.BigEndian.Uint32(header[changesAt:]), binary.BigEndian.Uint32(header[schemaAt:]), header[modeAt] == walMode}, err
+}
+
+// dirFingerprint returns a text that changes when the store's directory is copied or put back.
+// Without a birth time, chown and chmod change it too.
+func dirFingerprint(dataDir string) string {
+	path := datadir.KineAnchor.In(dataDir)
+	var st unix.Stat_t
+	if unix.Stat(path, &st) != nil {
+		return ""
+	}
+	if born := birthTime(path); born != 0 {
+		return fmt.Sprint(st.Ino, " ", born, " ", st.Mtim.Nano())
+	}
+	return fmt.Sprint(st.Ino, " ", st.Ctim.Nano())
+}
+
+// isOldCopy reports whether the note proves that kine's file was put back.
+func (s *tableAndStore) isOldCopy(ctx context.Context) (bool, error) {
+	var n note
+	data, err := os.ReadFile(datadir.KineNote.In(s.dataDir()))
+	if err == nil {
+		err = json.Unmarshal(data, &n)
+	}
+	if err != nil { // a note must not keep sound data from being served
+		s.Logger.Warn("the store's note is unreadable, so a copy of kine's file may go unnoticed", "error", err)
+		return false, nil
+	}
+	if n.Found == foundPutBack || n.Serial == 0 || !s.status.Exists {
+		return n.Found == foundPutBack, nil
+	}
+	serial, err := s.table.Serial(ctx)
+	if err != nil || serial != n.Serial {
+		return err == nil && serial < n.Serial, err
+	}
+	if !n.Serving || dirFingerprint(s.dataDir()) != n.Anchor { // the file is as new as the store, or the store itself is a copy
+		return false, nil
+	}
+	now, err := readNoted(s.File)
+	countersWentBack := now.Changes < n.File.Changes || now.Schema < n.File.Schema
+	return err == nil && (now.Inode != n.File.Inode || countersWentBack), err
+}
+
+func (s *tableAndStore) removeNote() error {
+	if !s.facts.HasNote {
+		return nil
+	}
+	return errors.Join(datadir.Remove(datadir.KineNote.In(s.dataDir())), datadir.Remove(datadir.KineAnchor.In(s.dataDir())))
+}
+
+// SQLite applies the WAL that it finds to whatever file is beside it. Each update empties the WAL through SQLite, but a reader or a
+// crash can prevent that, and kine leaves a WAL too. Keelson never discards a WAL, because it may have kine's acknowledged writes.
+// It sets one aside only if the main file alone shows that the WAL is another file's.
+
+// setForeignWALAside must be called before this process opens the file.
+func (s *tableAndStore) setForeignWALAside(ctx context.Context) error {
+	noWAL := sizeOf(s.File+"-wal") == 0
+	neverSettled := s.record.Settled == 0 // nothing says how new the main file alone must be
+	untouched := statFile(s.File) == s.record.File
+	switch {
+	case noWAL, neverSettled, untouched, !s.hasForeignWAL(ctx):
+		return nil
+	case s.DryRun:
+		return fmt.Errorf("the file was replaced, and %s-wal does not belong to it. Without --dry-run, that WAL would be set aside", s.File)
+	}
+	aside, err := datedName(s.File+"-wal", replacedSuffix, datadir.Exists)
+	if err != nil {
+		return err
+	}
+	s.Logger.Warn("the WAL does not belong to the file that was put back, and is set aside", "file", aside)
+	return errors.Join(datadir.Remove(s.File+"-shm"), datadir.Rename(s.File+"-wal", aside))
+}
+
+// hasForeignWAL reports whether the main file is a copy, and the WAL is not that copy's own.
+func (s *tableAndStore) hasForeignWAL(ctx context.Context) bool {
+	if header, err := readNoted(s.File); err == nil && !header.InWALMode { // VACUUM INTO makes such a copy, and moves its pages
+		return true
+	}
+	r := s.record
+	reaches := func(h *kinetable.Header, serial int64) bool {
+		return statefile.Stamp{ID: h.ID, Serial: h.Serial}.Reaches(statefile.Stamp{ID: r.Stamp.ID, Serial: serial})
+	}
+	withWAL, alone := kinetable.PeekHeaders(ctx, s.File)
+	isCopy := alone != nil && !reaches(alone, r.Settled) // the main file lacks updates that a checkpoint has moved into it
+	// The store's WAL would make the old copy unreadable, or give it the store's last stamp and so hide that it was put back.
+	walIsStores := withWAL == nil || reaches(withWAL, r.Stamp.Serial)
+	return isCopy && walIsStores
+}
+
+// noteSettled records the result of a checkpoint, in memory.
+func (s *tableAndStore) noteSettled(settled kinetable.Settled) {
+	r := &s.record
+	r.File, r.FileID, r.StoreID = statFile(s.File), identity(s.File), identity(s.recordPath())
+	if settled >= kinetable.InMainFile {
+		r.Settled = r.Stamp.Serial
+	}
+	r.Emptied = settled == kinetable.Emptied && syncWAL(s.File) == nil
+}
+
+// syncWAL keeps a power cut from bringing back an emptied WAL. SQLite has no locks on that file, so closing it is safe.
+func syncWAL(file string) error {
+	f, err := os.Open(file + "-wal")
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
 }

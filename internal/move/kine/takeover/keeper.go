@@ -4,16 +4,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/base/mounts"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/move/kine/mirror"
 	"github.com/keelson-io/keelson/internal/move/kine/statefile"
 	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -318,3 +323,247 @@ func (k *Keeper) passRevisions(ctx context.Context) (err error) {
 }
 
 var errNotRaised = errors.New("raise the revision above that of kine's file")
+
+// The code below has what a round writes, once it knows that the file is the store's.
+
+// off returns the reason for keeping no keys in the file.
+func (k *Keeper) off() kinetable.Off {
+	switch s := &k.file; {
+	case s.facts.File == statefile.Dropped && s.marks.Off != kinetable.OffByVariable:
+		return kinetable.OffByCommand
+	case s.FileOff:
+		return kinetable.OffByVariable
+	}
+	return kinetable.NotOff
+}
+
+// keepOff empties the file. Afterwards it only renews the stamp.
+func (k *Keeper) keepOff(ctx context.Context, step step, why kinetable.Off) error {
+	s := &k.file
+	ix := k.store.Durability().Index
+	isOff := s.marks.Off == why && s.record.Phase == statefile.Off && s.status.Sealed
+	if isOff && step == later && (time.Since(k.stamped) < offInterval || ix.Rev == s.marks.Revision) {
+		return nil
+	}
+	k.stamped = time.Now()
+	k.written = nil
+	if isOff && step != first { // a crash may have left the pages of the rows
+		return s.update(ctx, func(u *kinetable.Update) error { return mirror.Describe(u, ix) })
+	}
+	return s.turnOff(ctx, why, ix.Rev)
+}
+
+// keep brings the file up to the store's durable state.
+func (k *Keeper) keep(ctx context.Context, step step) error {
+	s := &k.file
+	if err := s.settle(ctx); err != nil {
+		return err
+	}
+	source := mirror.Source{Index: func() *mvcc.Index { return k.store.Durability().Index }, Values: k.store.PastValues}
+	isKept := s.facts.File == statefile.Kept
+	since := k.written
+	if !isKept || s.marks.Header != k.header {
+		since = nil
+	}
+	if step == later && since != nil && s.record.Stamp == s.facts.Stamp && mirror.IsCurrent(s.marks.Header, source.Index(), since) {
+		return nil
+	}
+	// kine's old rows go first, because the disk may have no room beside them. A crash may have left their pages in a dropped file.
+	if !isKept && (s.status.Revision > 0 || s.facts.File == statefile.Dropped) {
+		if err := s.turnOff(ctx, kinetable.OffByVariable, source.Index().Rev); err != nil && !errors.Is(err, kinetable.ErrRead) {
+			return err
+		}
+	}
+	if err := k.checkRoom(source.Index(), since); err != nil {
+		k.written = nil // it may take long, and an old index holds memory
+		return errors.Join(err, k.sealOnly(ctx))
+	}
+	if !isKept {
+		s.Logger.Info("writing the store's keys into kine's file", "file", s.File, "keys", source.Index().Keys())
+	}
+	var written *mvcc.Index
+	err := s.update(ctx, func(u *kinetable.Update) (err error) {
+		begin := u.Clear
+		if isKept {
+			begin = u.Seal
+		}
+		if err := begin(); err != nil {
+			return err
+		}
+		if isKept && hasRoom(s.dataDir(), sizeOf(s.File)) { // on a full disk, deletes must still reach the file
+			if err := u.ZeroFreedPages(); err != nil {
+				return err
+			}
+		}
+		if written, err = mirror.Write(ctx, u, source, since); err != nil {
+			return err
+		}
+		if step == last && written.Rev == k.store.Index().Rev {
+			return u.Open()
+		}
+		return nil
+	})
+	if k.written = nil; err != nil {
+		return err
+	}
+	k.written, k.header = written, s.marks.Header
+	if step == last {
+		return k.finish()
+	}
+	return nil
+}
+
+func (k *Keeper) checkRoom(ix, since *mvcc.Index) error {
+	s := &k.file
+	if s.facts.File == statefile.Kept {
+		return s.checkRoomToUpdate(mirror.Lacking(ix, since, s.marks.Revision), 0)
+	}
+	return s.checkRoomToUpdate(mirror.Lacking(ix, nil, 0), sizeOf(s.File))
+}
+
+// sealOnly seals an open file that has no room for the store's writes.
+func (k *Keeper) sealOnly(ctx context.Context) error {
+	if k.isOpen() {
+		return k.file.update(ctx, (*kinetable.Update).Seal)
+	}
+	return nil
+}
+
+// finish records a clean stop.
+func (k *Keeper) finish() error {
+	s := &k.file
+	if s.marks.Top == 0 {
+		return errors.New("the store's last writes are not on its disk")
+	}
+	s.closeFile()
+	s.record.Stopped, s.record.File = true, statFile(s.File)
+	return s.record.write(s.dataDir())
+}
+
+// The code below gives the space of deleted keys back, and erases the copies that SQLite leaves when it moves rows between pages.
+
+// shrinkRetry is the pause after a shrink has failed, because each attempt may write the whole file.
+const shrinkRetry = time.Hour
+
+// errNotErased comes from a round that has brought the file up to date.
+var errNotErased = errors.New("the file may still have deleted values")
+
+// Erase brings the file up to date, and leaves no other value in it or in its WAL. Run does the work.
+func (k *Keeper) Erase(ctx context.Context) error {
+	result := make(chan error, 1)
+	select {
+	case k.erasures <- result:
+		return <-result
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (k *Keeper) erase(ctx context.Context) error {
+	err := k.round(ctx, erasing)
+	switch {
+	case err == nil:
+		return nil
+	case kinetable.IsFull(err), errors.Is(err, mounts.ErrReserve):
+		err = fmt.Errorf("%w: %w", drivers.ErrNoSpace, err) // keelson reclaim then advises to free space
+	}
+	return fmt.Errorf("erase deleted values from %s: %w", k.file.File, err)
+}
+
+// shrink rewrites an up-to-date file for Erase, or if most of it is free.
+func (k *Keeper) shrink(ctx context.Context, step step) error {
+	s := &k.file
+	used, free, err := s.table.Space(ctx)
+	isWorthIt := step == later && free > max(used, smallUpdate) && time.Since(k.shrinkFailed) > shrinkRetry
+	if err != nil || !isWorthIt && step != erasing {
+		return err
+	}
+	if err = s.checkRoomToUpdate(used, 0); err == nil {
+		err = s.update(ctx, (*kinetable.Update).Vacuum)
+		k.header = s.marks.Header
+	}
+	switch {
+	case err != nil:
+		k.shrinkFailed = time.Now()
+		s.Logger.Warn("kine's file could not be shrunk, and may still have deleted values", "file", s.File, "error", err)
+	case s.walHeld:
+		err = errors.New("another program is reading it")
+	default:
+		return nil
+	}
+	return fmt.Errorf("%w: %w", errNotErased, err)
+}
+
+// Check returns the conditions of the file.
+func (k *Keeper) Check(context.Context) []condition.Condition {
+	if began := k.roundBegan.Load(); began != nil && time.Since(*began) > lateAfter {
+		return []condition.Condition{k.notCurrent(fmt.Errorf("an update has taken more than %v", lateAfter))}
+	}
+	if c := k.trouble.Load(); c != nil {
+		return []condition.Condition{*c}
+	}
+	return nil
+}
+
+func (k *Keeper) notCurrent(err error) condition.Condition {
+	text := fmt.Sprintf("%s is not up to date, so a copy of it lacks the latest writes: %v", k.file.File, err)
+	step := k.file.repairFor(err)
+	if wal := sizeOf(k.file.File + "-wal"); step.Action == remedy.ActionFreeSpace && k.file.walHeld && wal >= smallUpdate {
+		text += fmt.Sprintf(". Its WAL has grown to %d MiB, because %s keeps a transaction open", wal>>20, kinetable.Holder(k.file.File))
+		step = remedy.StopOther("the other program that reads " + k.file.File)
+	}
+	return condition.Condition{Name: condition.KineUnnoted, Text: text, Plan: remedy.Do(step.Noting("The server tries again by itself"))}
+}
+
+// repairFor returns the step that lets an update of the file succeed.
+func (s *tableAndStore) repairFor(err error) remedy.Step {
+	switch {
+	case kinetable.IsFull(err), errors.Is(err, mounts.ErrReserve):
+		return remedy.FreeSpace(s.File)
+	case kinetable.IsLocked(err), errors.Is(err, kinetable.ErrChanged):
+		return remedy.StopOther("the other program that writes to " + s.File)
+	case kinetable.IsDenied(err):
+		return remedy.Permit(filepath.Dir(s.File), err)
+	case errors.Is(err, kinetable.ErrChecksum), errors.Is(err, kinetable.ErrDamaged):
+		return remedy.Wait("the server has written the file again")
+	}
+	return remedy.RepairDisk(s.File)
+}
+
+// putBack is the condition of a running server whose file is no longer its own.
+func (s *tableAndStore) putBack(d statefile.Decision) condition.Condition {
+	dir := s.dataDir()
+	if !s.hasStore {
+		return condition.Condition{
+			Name: condition.KinePutBack, Text: dir + " was removed. The server still serves its data, which will be lost when it stops",
+			Plan: remedy.If("the directory was only moved", remedy.PutBack(dir)).OrIf("it is gone",
+				remedy.Call("save the data", "keelson", "snapshot", "save", "snapshot.db", "--lost-quorum"), remedy.Stop(),
+				remedy.Run("restore the data", "keelson", "restore", "--from=snapshot.db", "--data-dir="+dir),
+				s.acceptStep(), remedy.Start(),
+			).Losing("the writes after the snapshot"),
+		}
+	}
+	next, plan := "will be refused", remedy.Do(s.acceptStep())
+	switch d.Action {
+	case statefile.Reset:
+		next = "will begin with an empty store"
+		plan = plan.OrIf("you want an empty store", remedy.Restart()).Losing("all keys")
+	case statefile.Restore, statefile.TakeOver:
+		next = "will restore that file"
+		plan = plan.OrIf("you want the file's data", remedy.Restart()).Losing("the writes that the file lacks")
+	}
+	text := fmt.Sprintf("%s %s. The server's data is in %s, and it no longer updates the file. The next start %s", s.File, d.Why, dir, next)
+	entries, _ := os.ReadDir(filepath.Dir(s.File)) // the condition is true without this advice
+	for _, e := range entries {
+		// k3s's --cluster-init renames the file, and may never start Keelson again.
+		if path := filepath.Join(filepath.Dir(s.File), e.Name()); path != s.File && identity(path) == s.record.FileID {
+			text += fmt.Sprintf(". The file was renamed to %s, and stays sealed. To open it for kine, run: %s", path,
+				condition.Command("keelson", "kine", "release", "--endpoint", Endpoint(path)))
+		}
+	}
+	return condition.Condition{Name: condition.KinePutBack, Plan: plan, Text: text}
+}
+
+func (s *tableAndStore) acceptStep() remedy.Step {
+	return remedy.Run("keep the current data", "keelson", "kine", "accept", "--endpoint", Endpoint(s.File))
+}

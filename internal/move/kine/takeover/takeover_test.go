@@ -53,7 +53,7 @@ func run(t *testing.T, d kinetest.Database) string {
 	return name
 }
 
-// state is one of the startup states that doc.go lists.
+// state is one of the startup states that takeover.go lists.
 type state struct {
 	phase kinetable.Phase
 	store bool

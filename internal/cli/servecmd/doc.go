@@ -1,2 +1,0 @@
-// Package servecmd has the commands that run a server, and sets up their logs.
-package servecmd

@@ -1,2 +1,0 @@
-// Package storecmd has the commands for the stores of a host.
-package storecmd

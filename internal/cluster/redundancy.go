@@ -1,0 +1,313 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/keelson-io/keelson/drivers/raft"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// This file implements store.Redundancy. It tells whether the cluster would survive a failure, and what to do about missing members.
+
+// Unprotected judges by the wanted size, if there is one. A cluster that has not reached that size breaks its promise.
+func (c *Cluster) Unprotected() string {
+	switch size := cmp.Or(c.WantedMembers(), len(votersOf(c.store.Index()))); {
+	case c.role() == unlisted, c.role() == founding:
+	case size == 1:
+		return "it has one voting member"
+	case size == 2 && !c.witnessed:
+		return "two members need --witness"
+	}
+	return ""
+}
+
+func (c *Cluster) ProveFailover(ctx context.Context, effort condition.Effort) condition.Evidence {
+	own := condition.KeptUnless()
+	if c.manager != nil {
+		own = condition.KeptUnless(c.manager.checkFlags()...)
+	}
+	if own.State == condition.Kept && c.pair != nil && c.pair.isPair() {
+		own = c.pair.proveFailover(ctx, effort)
+	}
+	if own.State != condition.Kept {
+		return own
+	}
+	err := c.awaitRedundancy(ctx)
+	if err == nil && effort == condition.Full {
+		err = c.callVoters(ctx)
+	}
+	if err != nil {
+		return condition.Evidence{State: condition.NotKnown, Text: err.Error()}
+	}
+	return own
+}
+
+// callVoters tests the links between followers, which only an election needs. A cut one counts as connected for some seconds.
+func (c *Cluster) callVoters(ctx context.Context) error {
+	for _, m := range c.log.Members() {
+		if !m.Learner && m.ID != c.Self().Member && !c.StillAnswers(ctx, m.ID) {
+			return fmt.Errorf("a call to %s has failed", c.nameOf(m.ID))
+		}
+	}
+	return nil
+}
+
+// awaitRedundancy waits until the wanted members vote. On the leader it also waits until each has synced all that is committed now.
+func (c *Cluster) awaitRedundancy(ctx context.Context) error {
+	var goal uint64
+	for obstacle := errors.New("the member is stopping, or its disk hangs"); ; {
+		s, err := c.log.Status(ctx)
+		if err != nil {
+			return obstacle
+		}
+		goal = cmp.Or(goal, s.Commit)
+		if obstacle = c.checkVoters(s, goal); obstacle == nil || !wait.Sleep(ctx, busyInterval/5) {
+			return obstacle
+		}
+	}
+}
+
+func (c *Cluster) checkVoters(s raft.Status, goal uint64) error {
+	ix, wanted := c.store.Index(), c.WantedMembers()
+	voters := slices.DeleteFunc(slices.Clone(s.Members), func(m raft.Member) bool { return m.Learner })
+	if len(voters) != len(votersOf(ix)) || wanted > 0 && (len(voters) != wanted || len(ix.Members()) != wanted) || c.Unprotected() != "" {
+		return errors.New("a membership change has not finished")
+	}
+	for _, m := range voters {
+		if s.Leader == s.ID && s.Progress[m.ID].Match < goal {
+			return fmt.Errorf("the member %s has not caught up", c.nameOf(m.ID))
+		}
+	}
+	return nil
+}
+
+// checkFlags finds flags that would keep the cluster from healing, or would let a second one be founded.
+func (m *manager) checkFlags() []condition.Condition {
+	found := func(text string, plan remedy.Plan) []condition.Condition {
+		return []condition.Condition{{Name: condition.NoReplacement, Text: text, Plan: plan}}
+	}
+	ix := m.store.Index()
+	wanted := ix.WantedSize().Members
+	if ix.AuthEnabled() && !m.checksPeers && wanted > 1 {
+		var steps []remedy.Step
+		for _, setting := range [][2]string{{"peer-cert-file", "CERT"}, {"peer-key-file", "KEY"}, {"peer-trusted-ca-file", "CA"}} {
+			steps = append(steps, remedy.Set(setting[0], setting[1]).On(remedy.AllServers))
+		}
+		return found("authentication is on, and the peer port does not require certificates, so no server can join or be replaced",
+			remedy.Do(append(steps, remedy.Restart().On(remedy.AllServers).Noting("The peer URLs must use https"))...))
+	}
+	correct := func(clause string) remedy.Plan {
+		return remedy.If(clause, remedy.Set("peers", m.membersFirst(ix).String()), remedy.Restart())
+	}
+	for _, x := range ix.Members() {
+		switch rank := m.flags.peers.Rank(x.Name); {
+		case x.Name == "" || wanted == 0 || m.flags.MachineList != nil: // the list of machines follows the cluster
+		case rank < 0:
+			return found("--peers does not list the member "+x.Name+", so this server could not contact it after a loss of its own data",
+				correct(x.Name+" stays a member").OrIf(x.Name+" is being replaced", remedy.Wait("its successor has joined")))
+		case !slices.Contains(x.PeerURLs, m.flags.peers[rank].URL) && !m.hasMoved(ix) && m.callerURL(x.ID) == "":
+			return found(fmt.Sprintf("the URL of the member %s in --peers differs from the one that the cluster uses, %v", x.Name, x.PeerURLs),
+				correct(x.Name+" keeps its URL").
+					OrIf(x.Name+" is to move", remedy.Set("peers", m.flags.peers.String()).On(remedy.AllServers), remedy.Restart().On(remedy.AllServers)))
+		case rank >= wanted && wanted > 1 && len(ix.Members()) == wanted:
+			successors := slices.DeleteFunc(m.flags.peers[:wanted].Names(), func(name string) bool { return hasMember(ix, name) })
+			return found(fmt.Sprintf("--peers does not have the member %s among its first %d, so this server would not admit it again", x.Name, wanted),
+				remedy.If(x.Name+" is being replaced", remedy.Start().On(successors...)).Or(correct(x.Name+" stays a member")))
+		}
+	}
+	return nil
+}
+
+// membersFirst returns a --peers that begins with all members, at the URLs of the log. It keeps the order of the present list.
+func (m *manager) membersFirst(ix *mvcc.Index) selfmanage.Peers {
+	members, listed := m.memberPeers(0), m.flags.peers
+	place := func(p selfmanage.Peer) int { return cmp.Or(listed.Rank(p.Name)+1, len(listed)+1) }
+	slices.SortStableFunc(members, func(a, b selfmanage.Peer) int { return place(a) - place(b) })
+	return append(members, slices.DeleteFunc(slices.Clone(listed), func(p selfmanage.Peer) bool {
+		return hasMember(ix, p.Name) || slices.ContainsFunc(members, func(x selfmanage.Peer) bool { return x.URL == p.URL })
+	})...)
+}
+
+// proveFailover adds what a claim needs: an open pact that both members hold, and a witness that can be written.
+func (p *pair) proveFailover(ctx context.Context, effort condition.Effort) condition.Evidence {
+	s := p.side()
+	if effort == condition.Full {
+		switch err := p.tryWitness(ctx, s); {
+		case ctx.Err() != nil:
+			return condition.Evidence{State: condition.NotKnown, Text: "the witness has not responded in time: check its mount or the network to it"}
+		case err != nil:
+			return condition.KeptUnless(p.witnessFailing(err))
+		}
+	}
+	if p.protects(s) && !s.Lost && p.unfit() == "" {
+		return condition.KeptUnless()
+	}
+	return condition.Evidence{State: condition.NotKnown, Text: "the two members are not ready for a failover"} // pair.report has the condition
+}
+
+// tryWitness writes to the witness, and reads the member's pact there.
+func (p *pair) tryWitness(ctx context.Context, s raft.PairState) error {
+	if err := p.proof.Renew(ctx); err != nil || s.Pact.ID == "" {
+		return err
+	}
+	standing, err := p.witness().Look(ctx, s.Pact.ID)
+	if err == nil && !standing.Open() && p.side().Pact.ID == s.Pact.ID {
+		p.note(func(f *pairFindings) { f.spent = s.Pact.ID })
+	}
+	return err
+}
+
+// Absence implements store.Redundancy. It returns the plans for a missing leader, and for missing members.
+func (c *Cluster) Absence() store.Absence {
+	a := store.Absence{Founding: c.role() == founding}
+	away := c.away()
+	if len(away) > 0 {
+		a.OfLeader = selfmanage.Bring(away)
+	} else {
+		a.OfLeader = remedy.Do(remedy.Wait("the election has ended")).OrIf("that takes more than a minute", selfmanage.Connect(c.memberPeers(0))...)
+	}
+	leader, _, _, _ := c.log.Leader()
+	switch {
+	case c.manager != nil:
+		a.OfMembers = c.manager.planForMissing(away)
+		if outage := c.manager.lastOutage.Load(); outage != nil {
+			a.WhyNoLeader, a.OfLeader, a.OfMembers = outage.Why, outage.Plan, remedy.Do(remedy.Follow(condition.NoLeader))
+		}
+	case len(away) == 0:
+	case leader == 0 && !c.isMajority(c.ActiveSince):
+		a.OfMembers, a.OfLeader = a.OfLeader, a.OfLeader.Or(c.planWithout(away))
+	default:
+		a.OfMembers = a.OfLeader
+		for _, m := range c.store.Index().Members() {
+			if name := c.nameOf(m.ID); leader != 0 && away.Rank(name) >= 0 {
+				a.OfMembers = a.OfMembers.OrIf(name+" or its data is lost for good", removeMember(m.ID))
+			}
+		}
+	}
+	if len(away) == 0 && c.log.CopyTooLarge() {
+		a.WhyNoLeader = "this member needs a copy of the database, which does not fit on its disk"
+		a.OfLeader = remedy.Do(remedy.FreeSpace(c.flags.DataDir).Noting("The member then tries again by itself"))
+	}
+	return a
+}
+
+// memberPeers returns the members by their names, except the one with the given ID.
+func (r *replica) memberPeers(except uint64) (all selfmanage.Peers) {
+	for _, m := range r.store.Index().Members() {
+		if m.ID != except && len(m.PeerURLs) > 0 {
+			all = append(all, selfmanage.Peer{Name: r.nameOf(m.ID), URL: m.PeerURLs[0]})
+		}
+	}
+	slices.SortFunc(all, func(a, b selfmanage.Peer) int { return cmp.Compare(a.Name, b.Name) })
+	return all
+}
+
+func hasMember(ix *mvcc.Index, name string) bool {
+	return slices.ContainsFunc(ix.Members(), func(m *mvcc.Member) bool { return m.Name == name })
+}
+
+// away returns the members to which this one has no connection.
+func (c *Cluster) away() selfmanage.Peers {
+	members := c.store.Index().Members()
+	return slices.DeleteFunc(c.memberPeers(c.Self().Member), func(p selfmanage.Peer) bool {
+		return slices.ContainsFunc(members, func(m *mvcc.Member) bool { return c.nameOf(m.ID) == p.Name && !c.ActiveSince(m.ID).IsZero() })
+	})
+}
+
+// planWithout returns the ways of a static cluster whose quorum is lost for good.
+func (c *Cluster) planWithout(lost selfmanage.Peers) (plan remedy.Plan) {
+	others := slices.DeleteFunc(c.memberPeers(c.Self().Member).Names(), func(other string) bool { return lost.Rank(other) >= 0 })
+	survivors := append([]string{c.flags.Name}, others...)
+	for i, name := range survivors {
+		clause := selfmanage.Be(lost.Names()) + " lost for good"
+		if len(others) > 0 {
+			clause += ", and " + name + " has the highest Raft index of the others"
+		}
+		steps := c.forceNewCluster(name, slices.Delete(slices.Clone(survivors), i, i+1))
+		plan = plan.Or(remedy.If(clause, steps...).Losing("the writes that " + name + " lacks"))
+	}
+	return plan
+}
+
+// forceNewCluster returns the steps that make a member the only one. others are the members that run.
+func (c *Cluster) forceNewCluster(name string, others []string) (steps []remedy.Step) {
+	if len(others) > 0 {
+		steps = append(steps, remedy.Stop().On(others...), remedy.MoveAway(remedy.DataDirectory).On(others...))
+	}
+	steps = append(steps, selfmanage.Force(name, remedy.Restart())...)
+	steps[len(steps)-1].Note = `The other members must stay off. "Force a new cluster" in docs/emergencies/no-leader.md says how to add them again`
+	return steps
+}
+
+func removeMember(id uint64) remedy.Step {
+	return remedy.Call("remove the member", "keelson", "member", "remove", fmt.Sprintf("%x", id), "--id").
+		Noting("docs/advanced/by-hand.md#change-the-members says how to replace it")
+}
+
+// planForMissing returns the plan for the members that are away, and for the wanted peers that are no members.
+func (m *manager) planForMissing(away selfmanage.Peers) remedy.Plan {
+	ix, peers, site := m.store.Index(), m.flags.Peers(), m.flags.Site()
+	wanted := cmp.Or(m.wantedMembers(), m.flags.initialSize()) // the first leader has yet to record the size
+	missing := slices.Clone(away)
+	for _, p := range peers[:min(wanted, len(peers))] {
+		if len(ix.Members()) < wanted && p.Name != m.flags.Name && !hasMember(ix, p.Name) {
+			missing = append(missing, p)
+		}
+	}
+	if len(missing) == 0 {
+		return remedy.If("the cluster is to stay as small as it is", resize(len(ix.Members()))).
+			OrIf("it is to grow", remedy.Set("peers", "LIST").On(remedy.AllServers).Noting(fmt.Sprintf("LIST must have %d servers", wanted)),
+				remedy.Restart().On(remedy.AllServers))
+	}
+	wasMember := func(p selfmanage.Peer) bool {
+		return slices.ContainsFunc(ix.RemovedMembers(), func(x *mvcc.Member) bool { return x.Name == p.Name })
+	}
+	servers := m.lastAnswers(missing)
+	isNew := m.role() == founding || len(ix.Members()) <= wanted/2 && !slices.ContainsFunc(missing, wasMember)
+	plan := site.Gather(selfmanage.Missing{
+		Servers: servers, Own: &peerspb.State{Cluster: m.Self().Cluster, Lineage: ix.Lineage().Encode()},
+		SinceRestore: ix.Lineage().Point().Restored != 0 && isNew && len(away) == 0,
+	})
+	silent := servers.Silent().Names()
+	switch leader, _, _, _ := m.log.Leader(); {
+	case len(silent) == 0, leader == 0:
+	case site.Invited:
+		for _, name := range silent {
+			plan = plan.OrIf(name+" is lost for good", site.Evict(name).
+				Noting("A new machine that joins under the name "+name+" replaces it without an eviction"))
+		}
+	case len(away) == 0 && !site.InKubernetes:
+		plan = plan.OrIf("the cluster is to stay as small as it is", resize(len(ix.Members())))
+	default:
+		plan[0].Steps[0].Note = cmp.Or(plan[0].Steps[0].Note,
+			"A server without data joins by itself, also on a new machine: docs/every-day/members.md has the details")
+	}
+	return plan
+}
+
+func resize(members int) remedy.Step {
+	return remedy.Call("change the wanted size", "keelson", "member", "resize", fmt.Sprint(members))
+}
+
+// lastAnswers returns what the servers have said in the last survey. A server that was not asked counts as silent.
+func (m *manager) lastAnswers(servers selfmanage.Peers) (answers selfmanage.Survey) {
+	last := *cmp.Or(m.lastSurvey.Load(), new(selfmanage.Survey))
+	for _, p := range servers {
+		a := selfmanage.Answer{Peer: p}
+		if i := slices.IndexFunc(last, func(a selfmanage.Answer) bool { return a.Name == p.Name }); i >= 0 {
+			a = last[i]
+		}
+		answers = append(answers, a)
+	}
+	return answers
+}
