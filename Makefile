@@ -85,8 +85,8 @@ proto: tools ## Regenerate the code of the .proto files. Needs protoc (Debian an
 
 .PHONY: docs
 docs: tools ## Regenerate the manual's tables of commands, conditions and metrics.
-	$(GO) test -tags $(TAGS) -count=1 -run '^TestCommandsPage$$' ./internal/cli -write
-	$(GO) test -tags $(TAGS) -count=1 -run '^TestManualHasEachCondition$$' ./internal/status/condition -write
+	$(GO) test -tags $(TAGS) -count=1 -run '^TestCommandsPage$$' ./cmd/cli -write
+	$(GO) test -tags $(TAGS) -count=1 -run '^TestManualHasEachCondition$$' ./server/condition -write
 	$(GO) test -tags $(TAGS) -count=1 -run '^TestMetricsPage$$' ./test/architecture -write
 
 ARCHES ?= amd64 arm64 armv7 riscv64
@@ -108,7 +108,7 @@ OVERLAP  = -p $(JOBS) -parallel $(JOBS)
 test sim mutants $(SUITES): export TMPDIR = $(shell test/tools/tmpdir)
 
 # go test starts the packages in the order of its arguments. These take longest, so they come first.
-SLOWEST := ./drivers/postgres ./internal/cli ./internal/cluster ./drivers/raft
+SLOWEST := ./drivers/postgres ./cmd/cli ./internal/cluster ./drivers/raft
 
 # The compiler, the linker and the tests all have small heaps. Collecting them less often saves a third of the CPU time.
 test test-race-engine test-race-cluster test-race-slow test-race-servers mutants: export GOGC ?= 400
@@ -153,8 +153,8 @@ fuzz: tools ## Look for new faults in our parsers. TIME is shared by all fuzzers
 	GO=$(GO) test/tools/fuzz "$(TIME)" "$(FUZZ)"
 
 # The packages that decide.
-MUTATED := ./sqllog/mvcc ./internal/kube/exempt ./sqllog/lessor ./watch ./compact ./internal/lineage ./internal/backup/standing ./internal/node/start \
-	./internal/cluster/oldcopy ./internal/cluster/selfmanage ./internal/cluster/trust ./internal/move/kine/statefile
+MUTATED := ./sqllog/mvcc ./internal/kube ./sqllog/lessor ./watch ./compact ./internal/lineage ./internal/backup/standing ./server/start \
+	./internal/cluster/oldcopy ./server/selfmanage ./internal/cluster/trust ./internal/kine/statefile
 
 .PHONY: mutants
 mutants: tools ## Change conditions, boundaries and returned errors in the code that decides, and count the changes that its tests notice. MUTANTS takes flags, as in MUTANTS="-seed 2".

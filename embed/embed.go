@@ -32,16 +32,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	kinetls "github.com/keelson-io/keelson/embed/kine/tls"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
-	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/move/kine/inplace"
-	"github.com/keelson-io/keelson/internal/move/kine/takeover"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/node/instance"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/base/reason"
+	"github.com/keelson-io/keelson/internal/kine"
+	"github.com/keelson-io/keelson/internal/kine/takeover"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/datastore"
 )
 
 // Config describes a server. Exactly one of Dir, Postgres and Memory must be set.
@@ -84,7 +83,7 @@ type TLS struct {
 
 // Server is a running server. Its methods are safe for concurrent use.
 type Server struct {
-	instance  *instance.Instance
+	instance  *server.Instance
 	clientTLS *tls.Config
 }
 
@@ -100,7 +99,7 @@ func Start(ctx context.Context, c Config) (*Server, error) {
 }
 
 func start(ctx context.Context, c Config) (_ *Server, err error) {
-	c.Logger = rpctext.Logger(cmp.Or(c.Logger, slog.Default()).Handler())
+	c.Logger = reason.PlainLogger(cmp.Or(c.Logger, slog.Default()).Handler())
 	o, err := c.options()
 	if err != nil {
 		return nil, err
@@ -119,15 +118,15 @@ func start(ctx context.Context, c Config) (_ *Server, err error) {
 			cleanUp()
 		}
 	}()
-	if err := instance.Configure(&o, address); err != nil {
+	if err := server.ConfigureInstance(&o, address); err != nil {
 		return nil, err
 	}
-	host := process.Host{Logger: c.Logger}
+	host := server.Host{Logger: c.Logger}
 	table, err := c.takeOver(ctx, &o, &host)
 	if err != nil {
 		return nil, err
 	}
-	if s.instance, err = inplace.Start(ctx, table, o, host); err != nil {
+	if s.instance, err = kine.StartInPlace(ctx, table, o, host); err != nil {
 		return nil, err
 	}
 	s.instance.AtStop(cleanUp)
@@ -218,7 +217,7 @@ func (c *Config) address() (address string, cleanUp func(), err error) {
 		return c.Listen, func() {}, nil
 	}
 	// Put the socket in Dir if the path is short enough and has no special characters. Such characters would break a client's URL list.
-	if path := filepath.Join(c.Dir, socketName); c.Dir != "" && len(path) <= instance.MaxSocketPath && !strings.ContainsAny(path, "%?#, ") {
+	if path := filepath.Join(c.Dir, socketName); c.Dir != "" && len(path) <= server.MaxSocketPath && !strings.ContainsAny(path, "%?#, ") {
 		return "unix://" + path, func() {}, nil
 	}
 	dir, err := os.MkdirTemp("", "keelson-")
@@ -226,7 +225,7 @@ func (c *Config) address() (address string, cleanUp func(), err error) {
 }
 
 // takeOver takes over kine's data, if any, and sets the options to use the resulting store. It returns where kine's table is.
-func (c *Config) takeOver(ctx context.Context, o *config.Options, host *process.Host) (t takeover.Options, err error) {
+func (c *Config) takeOver(ctx context.Context, o *config.Options, host *server.Host) (t takeover.Options, err error) {
 	t = takeover.Options{IfThere: true, Logger: c.Logger}
 	store := &o.DataDir
 	file := filepath.Join(c.Dir, "state.db")
@@ -246,7 +245,7 @@ func (c *Config) takeOver(ctx context.Context, o *config.Options, host *process.
 	// Without this step, the takeover of an empty table would make an empty store, and nothing would be restored.
 	chosen := *host
 	chosen.Database.AnySearchPath = true // the takeover chooses the store by the search path
-	if t.Restore, err = process.Restorer(*o, chosen); err != nil {
+	if t.Restore, err = server.Restorer(*o, chosen); err != nil {
 		return t, err
 	}
 	name, err := takeover.Run(ctx, t)

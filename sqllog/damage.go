@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/reminder"
-	"github.com/keelson-io/keelson/internal/damage"
+	"github.com/keelson-io/keelson/drivers/damage"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -34,7 +34,7 @@ type damages struct {
 	// unplaced counts the reads that met damage at an unknown position. The first "placed" of them happened before the last complete
 	// round of the patrol began, so their damage is listed by now, or gone.
 	unplaced, placed atomic.Int64
-	reminder         reminder.Reminder
+	reminder         logging.Reminder
 	// interval and lastRound are the fields of damage.Stats.
 	interval, lastRound atomic.Int64
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -44,7 +44,7 @@ func TestFailedFlightsAreLogged(t *testing.T) {
 				second.answer(errors.New("an earlier append has failed"))
 				first.want(nil)
 				second.want(nil)
-				time.Sleep(reminder.Every / 2)
+				time.Sleep(logging.Every / 2)
 			}
 		}
 	}, func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(&log, nil)) })

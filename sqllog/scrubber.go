@@ -11,7 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -30,7 +30,7 @@ type scrubber struct {
 	kept atomic.Pointer[Kept] // the totals of the queue at the end of the last Prune
 	// dropped counts the reloads that discarded superseded entries. Prune must find such entries in the log again.
 	dropped atomic.Uint64
-	warned  reminder.Reminder // on a small disk a hold is overruled every second
+	warned  logging.Reminder // on a small disk a hold is overruled every second
 }
 
 // newScrubber returns the scrubber of a store that is about to load its log. The load must pass the superseded entries that it finds to

@@ -11,11 +11,10 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/damage"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/memlimit"
-	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/spans"
-	"github.com/keelson-io/keelson/internal/damage"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -65,7 +64,7 @@ type Store struct {
 	catchUps atomic.Uint64
 	caughtUp uint64
 	// These limit how often a lasting failure is logged.
-	writeReminder, readReminder, flightReminder reminder.Reminder
+	writeReminder, readReminder, flightReminder logging.Reminder
 	timedOut                                    atomic.Pointer[batchTimeout]
 	// diverged is set when the log has lost or replaced entries that this server has served. It is never cleared.
 	diverged atomic.Pointer[error]
@@ -335,7 +334,7 @@ type Options struct {
 // EnsureDefaults sets the unset options to their defaults.
 func (o *Options) EnsureDefaults() {
 	o.MinLeaseTTL = cmp.Or(o.MinLeaseTTL, 2)
-	o.CacheBytes = cmp.Or(o.CacheBytes, o.Machine.Size(memlimit.Scaled(16<<20)))
+	o.CacheBytes = cmp.Or(o.CacheBytes, o.Machine.Size(machine.ScaledToMemory(16<<20)))
 	o.MaxBatchRequests = cmp.Or(o.MaxBatchRequests, 1024)
 	o.MaxBatchBytes = cmp.Or(o.MaxBatchBytes, o.Machine.Size(4<<20))
 	o.MaxWaiting = cmp.Or(o.MaxWaiting, 4096)

@@ -8,8 +8,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/kube/keyspace"
-	"github.com/keelson-io/keelson/internal/kube/kubeobject"
+	"github.com/keelson-io/keelson/internal/kube"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -54,7 +53,7 @@ func (s *strictness) classOf(ix *mvcc.Index, key string) keyClass {
 	class := resourceClass(ix, key)
 	named := slices.ContainsFunc(s.prefixes, func(prefix string) bool { return strings.HasPrefix(key, prefix) })
 	// An operator's prefix never relaxes a Lease, because a crash could then undo a change of its holder.
-	if class != leaseKey && named || key == keyspace.CompactRevKey {
+	if class != leaseKey && named || key == kube.CompactRevKey {
 		return relaxedKey
 	}
 	return class
@@ -82,7 +81,7 @@ func resourceClass(ix *mvcc.Index, key string) keyClass {
 			break
 		}
 		root := key[:at]
-		if class := resourceClasses[part]; class != strictKey && (keyspace.WellKnown(root) || ix.Get(root+rootProof, ix.Rev) != nil) {
+		if class := resourceClasses[part]; class != strictKey && (kube.IsWellKnownRoot(root) || ix.Get(root+rootProof, ix.Rev) != nil) {
 			return class
 		}
 		at += len(part) + 1
@@ -192,7 +191,7 @@ func (s *strictness) allows(class keyClass, ev *mvcc.Event) bool {
 	case heartbeatKey:
 		return ev.Prev().Position != 0 && !ev.Tombstone()
 	case leaseKey:
-		before, name := s.holders[ev.Key], kubeobject.Peek(ev.Value).LeaseHolder()
+		before, name := s.holders[ev.Key], kube.PeekObject(ev.Value).LeaseHolder()
 		if name == "" {
 			delete(s.holders, ev.Key)
 			return false

@@ -35,7 +35,7 @@ compile-tracing: tools ## Compile the OpenTelemetry Collector's receiver ahead o
 
 .PHONY: compile-fuzz
 compile-fuzz: tools ## Compile the server with the fuzzer's instrumentation ahead of test-fuzz.
-	$(GO) test -c -vet=off -fuzz . -o /dev/null ./internal/cli/keycmd
+	$(GO) test -c -vet=off -fuzz . -o /dev/null ./cmd/cli
 
 .PHONY: compile-chart
 compile-chart: tools ## Compile the tests of the Helm chart ahead of test-chart.

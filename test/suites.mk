@@ -30,7 +30,7 @@ test-race: test-race-engine test-race-slow test-race-servers ## Run all tests th
 test-race-cluster: tools ## Test internal/cluster under the race detector, without its slow tests.
 	TEST_QUICK=1 $(RACE) ./internal/cluster
 test-race-keeper: tools ## Test the takeover and the keeper of kine's file under the race detector, without their slow tests.
-	TEST_QUICK=1 $(RACE) ./internal/move/kine/takeover
+	TEST_QUICK=1 $(RACE) ./internal/kine/takeover
 test-race-slow: tools ## Test internal/cluster under the race detector, with its slow tests.
 	$(RACE) ./internal/cluster
 test-race-servers: postgres ## Test the other packages that start whole servers under the race detector.
@@ -159,7 +159,7 @@ test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outp
 	cd test/kube && STORAGE_DATASTORE=postgres $(GO) test $(UNTAGGED_FLAGS) -p 1 ./store ./upstream
 
 # These packages have SQL for Postgres.
-POSTGRES_PACKAGES := ./drivers/postgres ./internal/node/datastore/... ./internal/host/catalog ./internal/move/kine/kinetable ./internal/status/diagnose
+POSTGRES_PACKAGES := ./drivers/postgres ./server/datastore/... ./internal/host/catalog ./internal/kine/kinetable ./server/diagnose
 
 test-postgres-newest: newest-postgres peers postgres ## Run the tests of the Postgres driver, test-postgres and test-shared on the newest PostgreSQL. Needs micromamba.
 	KEELSON_PG_BINDIR=$(NEWEST_POSTGRES)/bin $(GO) test $(TEST_FLAGS) $(POSTGRES_PACKAGES)
@@ -224,7 +224,7 @@ test-release-cross: tools nfpm sbom ## Check that the release and its archive bu
 
 # The default has 32 bits, and so differs most from the processors of the other suites.
 EMULATED ?= armv7
-EMULATED_PACKAGES := ./sqllog/mvcc ./etcdfile ./drivers/raft
+EMULATED_PACKAGES := ./sqllog/mvcc ./internal/etcdfile ./drivers/raft
 EMULATED_TESTS    := ^Test(LastMarkerFarApart|BboltChangesWrittenTrees|CommandWithHugeLength|RoundTrip)$$
 
 .PHONY: compile-emulated emulator

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/damage"
+	"github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

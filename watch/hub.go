@@ -14,8 +14,8 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/damage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

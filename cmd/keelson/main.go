@@ -2,7 +2,7 @@
 package main
 
 import (
-	"github.com/keelson-io/keelson/internal/cli"
+	"github.com/keelson-io/keelson/cmd/cli"
 )
 
 func main() { cli.Main() }

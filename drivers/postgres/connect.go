@@ -21,10 +21,10 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/reminder"
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
+	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // connecting is a context key that marks the driver's own dials. noCancels refuses every dial without this key.
@@ -134,8 +134,8 @@ func (l *Log) logWarning(n *pgconn.Notice) {
 
 // warningDue reports whether a warning of this kind should be logged now.
 func (l *Log) warningDue(kind, text string) bool {
-	r, _ := l.warnings.LoadOrStore(kind, new(reminder.Reminder))
-	return r.(*reminder.Reminder).Due(text)
+	r, _ := l.warnings.LoadOrStore(kind, new(logging.Reminder))
+	return r.(*logging.Reminder).Due(text)
 }
 
 // warningKey is a key in PgConn.CustomData. Its value is the connection's last warning about a commit that the standby did not confirm.
@@ -363,7 +363,7 @@ func (l *Log) renewConnections(c *pgconn.PgConn) {
 
 // outage records when the database stopped answering.
 type outage struct {
-	reminder reminder.Reminder
+	reminder logging.Reminder
 
 	mu    sync.Mutex
 	since time.Time
@@ -438,7 +438,7 @@ func newPool(o Options, params map[string]string, config func() *pgconn.Config) 
 		"pool_health_check_period": &c.HealthCheckPeriod,
 	} {
 		if text, ok := params[name]; ok {
-			if *d, err = units.ParseDuration(text); err != nil {
+			if *d, err = human.ParseDuration(text); err != nil {
 				return nil, fmt.Errorf("%s in the database's URL must be a duration, such as 30m", name)
 			}
 		}
@@ -504,7 +504,7 @@ type credentials struct {
 	mu          sync.Mutex
 	last        *pgconn.Config    // the last usable configuration
 	certificate []tls.Certificate // the last readable certificate
-	reminder    reminder.Reminder
+	reminder    logging.Reminder
 }
 
 // connConfig returns the configuration for one connection.

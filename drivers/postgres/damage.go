@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 // checkSQL counts the rows above the scrub mark, and the invalid rows. It reads the whole table, but not the values in TOAST storage.
@@ -42,7 +42,7 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 			cols := columns{row: row}
 			above, last, mark := cols.int8(), cols.int8(), cols.int8()
 			if want := max(last-mark, 0); above != want {
-				report(fmt.Sprintf("%s missing above the scrub mark, %d: there must be %d", units.Agree(want-above, "row is", "rows are"), mark, want))
+				report(fmt.Sprintf("%s missing above the scrub mark, %d: there must be %d", human.Agree(want-above, "row is", "rows are"), mark, want))
 			}
 			if mark > 0 && mark >= last {
 				report(fmt.Sprintf("the log is scrubbed up to %d and ends at %d", mark, last))

@@ -14,9 +14,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // code returns the SQLSTATE of a database error, or "".
@@ -144,7 +144,7 @@ const (
 // Await is for the start of a server. It calls try, and repeats the call for up to five minutes while the database or its pooler is
 // unavailable. Await returns at once on any other result, such as a wrong password.
 func Await(ctx context.Context, logger *slog.Logger, try func() error) error {
-	var waiting reminder.Reminder
+	var waiting logging.Reminder
 	for start := time.Now(); ; {
 		err := try()
 		if !Unavailable(err) || ctx.Err() != nil || time.Since(start) >= StartPatience {

@@ -8,14 +8,14 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/checksum"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 )
 
 // FuzzRow decodes any columns, with the checksums of one row. If the result passes for intact, it must be that row.
 func FuzzRow(f *testing.F) {
 	b := &drivers.Batch{ID: drivers.BatchID{1, 2}, Time: time.UnixMilli(1_700_000_000_123), Server: 7}
 	meta, value := []byte("meta"), []byte("value")
-	sums := binary.BigEndian.AppendUint64(nil, uint64(checksum.Of(9, 1, closingOf(b), meta, value)))
+	sums := binary.BigEndian.AppendUint64(nil, uint64(integrity.SumsOf(9, 1, closingOf(b), meta, value)))
 	f.Add(int8Param(9).value, []byte{0, 1}, uuidParam(b.ID).value, timeParam(b.Time).value, int8Param(7).value, meta, value, uint8(0), uint8(0))
 	f.Fuzz(func(t *testing.T, position, kind, batch, written, server, gotMeta, gotValue []byte, nulls, missing uint8) {
 		values := [][]byte{position, kind, batch, written, server, gotMeta, sums, gotValue}

@@ -17,12 +17,12 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 	"github.com/keelson-io/keelson/drivers/internal/pace"
+	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/base/passwordfile"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 var (
@@ -66,14 +66,14 @@ type Log struct {
 	// uncertainCount numbers the writes with an unknown outcome: 1, 2, 3, …
 	// The field "unresolved" holds the number given to the latest such write, or 0 once that write's outcome is known.
 	unresolved, uncertainCount atomic.Int64
-	warnings                   sync.Map // a reminder.Reminder for each Postgres function that has raised a warning
+	warnings                   sync.Map // a logging.Reminder for each Postgres function that has raised a warning
 	// fence is the last known value of the fence, a counter in the head row that rejects delayed writes.
 	fence atomic.Int64
 
 	// head is the head row as ReadIndex or Hold last read it. It is never nil.
 	head atomic.Pointer[head]
 	// ledger is the last whole ledger that was read or written, or nil. A read compares it with the head row before it trusts a hole.
-	ledger atomic.Pointer[ledger.Ledger]
+	ledger atomic.Pointer[integrity.Ledger]
 
 	// healed counts the values that MendValue has written.
 	healed atomic.Int64
@@ -392,7 +392,7 @@ func (o Options) ConnConfig() (*pgconn.Config, error) {
 var errPassword = errors.New("read the database's password")
 
 func (o Options) password() (string, error) {
-	password, err := passwordfile.Read(o.PasswordFile)
+	password, err := human.ReadPassword(o.PasswordFile)
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errPassword, err)
 	}

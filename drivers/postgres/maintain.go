@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/checksum"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -206,7 +206,7 @@ func (s *backfillStep) run(ctx context.Context, c *pgconn.PgConn, l *Log) error 
 		case !readable:
 			skipped = append(skipped, r.Position)
 		default:
-			positions, sums = append(positions, r.Position), append(sums, int64(checksum.Of(r.Position, r.Kind, r.closing, r.Meta, r.Value)))
+			positions, sums = append(positions, r.Position), append(sums, int64(integrity.SumsOf(r.Position, r.Kind, r.closing, r.Meta, r.Value)))
 			s.rewritten += int64(rowBytes + len(r.Meta) + min(len(r.Value), toastBytes))
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
+	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
 )
 
 // Probe opens and closes one connection, as Open would with the files as they are now. The connection must be able to write.

@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 )
 
 // read is like Log.exchange, but limits the number of concurrent reads.
@@ -199,7 +199,7 @@ type slice struct {
 	entries []drivers.Entry
 	next    int64 // the next slice starts after this position
 	// ledger is viewQuery.known for the next read.
-	ledger *ledger.Ledger
+	ledger *integrity.Ledger
 	view   *view // the view of the last read
 	// report, if set, is told of all damage, and the scan goes on.
 	report func(finding string)

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
+	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
 )
 
 // schema1SQL creates the tables of schema 1. It is released, and must not change. upgrade.go has the steps to schema 2. {schema} stands

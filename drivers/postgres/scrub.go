@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 )
 
 // scrubSQL deletes the rows at the positions $1, using primary keys. $2 is the highest of these positions. The statement also
@@ -104,7 +104,7 @@ func (l *Log) scrub(ctx context.Context, positions []int64, where func() (string
 var errStale = errors.New("the head row has changed")
 
 // without returns the head row, the ledger and its changed pages after a scrub. The positions must be below the log's end.
-func (v *view) without(positions []int64) (head, *ledger.Ledger, []ledger.Page) {
+func (v *view) without(positions []int64) (head, *integrity.Ledger, []integrity.LedgerPage) {
 	h := v.head
 	h.mark = max(h.mark, positions[len(positions)-1])
 	now, pages := v.ledger.Without(positions)
@@ -123,8 +123,8 @@ func (l *Log) scrubOnce(ctx context.Context, c *pgconn.PgConn, positions []int64
 	// Send even a scrub that is refused, because another timeline is the better explanation. No log ends after the largest position.
 	highest, limit := positions[len(positions)-1], int64(math.MaxInt64)
 	var next, locked head
-	var now *ledger.Ledger
-	var pages []ledger.Page
+	var now *integrity.Ledger
+	var pages []integrity.LedgerPage
 	if highest < v.last.Position {
 		limit = highest
 		next, now, pages = v.without(positions)

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
+	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
 )
 
 // This file implements drivers.Pipeliner. See DESIGN.md, "Several appends in flight".

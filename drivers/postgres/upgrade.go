@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
+	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
 )
 
 // An open log has schema 2. So Open migrates a log of schema 1, in one transaction, or fails and changes nothing.
@@ -176,7 +176,7 @@ func (l *Log) takeStock(ctx context.Context, c *pgconn.PgConn) (head, error) {
 	if mark < 0 || mark > end { // the seal would make the damaged mark look intact
 		return head{}, l.corrupt("head", "the log is scrubbed up to %d and ends at %d", mark, end)
 	}
-	var b ledger.Builder
+	var b integrity.LedgerBuilder
 	positions := statement{l.q("SELECT position FROM {schema}.log WHERE position BETWEEN 1 AND $1 ORDER BY position"), []param{int8Param(mark)}}
 	err = query(ctx, c, positions, func(row [][]byte) error {
 		cols := columns{row: row}

@@ -9,8 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/checksum"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 )
 
 // head is the head row without the fence.
@@ -25,7 +24,7 @@ type head struct {
 
 // sealed returns h with the seal that its other fields need.
 func (h head) sealed() head {
-	h.seal = int64(checksum.Numbers(h.version, h.mark, h.digest, h.unchecked, h.reached))
+	h.seal = int64(integrity.SumOfNumbers(h.version, h.mark, h.digest, h.unchecked, h.reached))
 	return h
 }
 
@@ -64,7 +63,7 @@ type view struct {
 	fence int64
 	last  row // the last row, without its value; its position is 0 in an empty log
 	// ledger is valid for the positions that the view was read for.
-	ledger *ledger.Ledger
+	ledger *integrity.Ledger
 }
 
 // decode decodes the row of headSQL.
@@ -104,7 +103,7 @@ type viewQuery struct {
 	above int64
 	// known is a whole ledger from an earlier query, or nil. The database sends its ledger only if that is another one. The query
 	// then replaces this field.
-	known *ledger.Ledger
+	known *integrity.Ledger
 	// rows receives the rows of the statements.
 	statements []statement
 	rows       func(i int, row [][]byte) error
@@ -131,7 +130,7 @@ func (l *Log) readView(ctx context.Context, c *pgconn.PgConn, q *viewQuery) (*vi
 		first, statements = 1, slices.Concat([]statement{{sql: beginReadSQL}}, statements, []statement{{sql: endReadSQL}})
 	}
 	v := new(view)
-	var pages []ledger.Page
+	var pages []integrity.LedgerPage
 	_, err := pipeline(ctx, c, statements, func(i int, row [][]byte) error {
 		switch i -= first; {
 		case i < len(q.statements):
@@ -140,7 +139,7 @@ func (l *Log) readView(ctx context.Context, c *pgconn.PgConn, q *viewQuery) (*vi
 			return v.decode(row)
 		}
 		cols := columns{row: row}
-		pages = append(pages, ledger.Page{Number: cols.int8(), Data: cols.bytes()})
+		pages = append(pages, integrity.LedgerPage{Number: cols.int8(), Data: cols.bytes()})
 		return cols.err("ledger")
 	})
 	if err == nil {
@@ -150,11 +149,11 @@ func (l *Log) readView(ctx context.Context, c *pgconn.PgConn, q *viewQuery) (*vi
 	case err != nil:
 		return nil, err
 	case v.mark <= q.above:
-		v.ledger = new(ledger.Builder).Ledger(v.mark)
+		v.ledger = new(integrity.LedgerBuilder).Ledger(v.mark)
 	case q.known != nil && q.known.Mark() == v.mark && int64(q.known.Digest()) == v.digest:
 		v.ledger = q.known
 	default:
-		if v.ledger, err = ledger.Decode(v.mark, pages); err != nil || int64(v.ledger.Digest()) != v.digest {
+		if v.ledger, err = integrity.DecodeLedger(v.mark, pages); err != nil || int64(v.ledger.Digest()) != v.digest {
 			return nil, l.corrupt("ledger", "the list of the log's rows is not what was written")
 		}
 		q.known = v.ledger
@@ -200,7 +199,7 @@ func decodeRow(values [][]byte) row {
 	r.closing = slices.Concat(cols.row[:min(3, len(cols.row))]...)
 	r.batch, r.closes = cols.uuid()
 	r.written, r.server, r.Meta = cols.time(), uint64(cols.int8()), cols.bytes()
-	var sums checksum.Sums
+	var sums integrity.Sums
 	sums, r.checked = cols.sums()
 	r.badMeta = cols.bad || kind < 0 || kind > 255 || r.checked && !sums.MetaOK(r.Position, r.Kind, r.closing, r.Meta)
 	if len(cols.row) > 0 {
@@ -211,9 +210,9 @@ func decodeRow(values [][]byte) row {
 }
 
 // sums reads the column "sums". The second result is false if the column is NULL.
-func (c *columns) sums() (sums checksum.Sums, set bool) {
+func (c *columns) sums() (sums integrity.Sums, set bool) {
 	set = len(c.row) > 0 && c.row[0] != nil
-	return checksum.Sums(c.int8()), set
+	return integrity.Sums(c.int8()), set
 }
 
 // sumsParam encodes the checksums of the entries that follow a position. closing belongs to the last entry, and may be nil.
@@ -224,7 +223,7 @@ func sumsParam(after int64, entries []drivers.Entry, closing []byte) param {
 		if i == len(entries)-1 {
 			c = closing
 		}
-		sums[i] = int64(checksum.Of(after+1+int64(i), e.Kind, c, e.Meta, e.Value))
+		sums[i] = int64(integrity.SumsOf(after+1+int64(i), e.Kind, c, e.Meta, e.Value))
 	}
 	return int8ArrayParam(sums)
 }

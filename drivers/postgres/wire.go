@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
+	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
 )
 
 // The OIDs of the parameter types.
@@ -105,7 +105,7 @@ func entryParams(entries []drivers.Entry) [3]param {
 }
 
 // pageParams encodes pages of the ledger as two arrays: numbers and data.
-func pageParams(pages []ledger.Page) []param {
+func pageParams(pages []integrity.LedgerPage) []param {
 	numbers, data := make([]int64, len(pages)), arrayHeader(oidBytea, len(pages), 0)
 	for i, p := range pages {
 		numbers[i] = p.Number

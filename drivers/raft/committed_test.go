@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/drivers/datadir"
 )
 
 func TestUnwritableCommitNoteIsLoggedOnce(t *testing.T) {

@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/base/mounts"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // diskState tracks write failures of the Raft log or of the database. The two are written by different goroutines, and may be on different
@@ -24,7 +24,7 @@ import (
 type diskState struct {
 	has      string
 	failure  atomic.Pointer[error] // nil if the last write succeeded
-	reminder reminder.Reminder
+	reminder logging.Reminder
 }
 
 // setDiskError records the result of a write to d. When a failure begins or ends, setDiskError closes the channel that Log.Leader
@@ -61,7 +61,7 @@ func (l *Log) unwritable() error {
 // The code below keeps the reserve on the database's disk. The log cannot tell which batches add data. So it only
 // reports the state through Log.Failure, and the server refuses such requests.
 
-var errReserve = fmt.Errorf("%w: %w", drivers.ErrNoSpace, mounts.ErrReserve)
+var errReserve = fmt.Errorf("%w: %w", drivers.ErrNoSpace, disk.ErrReserve)
 
 // reserveSlack is the room beyond the reserve at which a store takes new data again. It keeps the state from changing with each write.
 const reserveSlack = 1 << 20
@@ -92,14 +92,14 @@ func (l *Log) watchRoom(ctx context.Context, n *node) {
 // measureRoom updates Log.inReserve, and returns the time until the next measurement.
 func (l *Log) measureRoom(ctx context.Context) time.Duration {
 	path := l.current.Load().Path()
-	space := mounts.SpaceOf(filepath.Dir(path))
+	space := disk.SpaceOf(filepath.Dir(path))
 	reached := false
 	if !space.Ample() {
 		_, data, err := l.Size(ctx)
 		if err != nil {
 			return flushRetryDelay
 		}
-		if space = mounts.SpaceFor(path, data); l.inReserve.Load() {
+		if space = disk.SpaceFor(path, data); l.inReserve.Load() {
 			space.Free -= reserveSlack
 		}
 		reached = space.InReserve(data)
@@ -116,7 +116,7 @@ func (l *Log) measureRoom(ctx context.Context) time.Duration {
 // crowded reports whether a Raft log of this size must give way to free disk. It needs one file in any case.
 func (n *node) crowded(size int64) bool {
 	file := n.wal.SegmentBytes()
-	return size >= 2*file && mounts.SpaceOf(n.log.opts.Dir).Crowds(size-file)
+	return size >= 2*file && disk.SpaceOf(n.log.opts.Dir).Crowds(size-file)
 }
 
 // watchdog tells other goroutines whether the Raft loop is stalled. While the loop waits for its disk it reads no messages, so it may miss
@@ -131,7 +131,7 @@ type watchdog struct {
 	stalled atomic.Bool
 	closed  atomic.Pointer[chan struct{}] // the channel that Halted returns; closed during a stall
 
-	reminder reminder.Reminder
+	reminder logging.Reminder
 }
 
 // minStall is the shortest delay that counts as a stall. Even a healthy disk sometimes takes a second.

@@ -12,9 +12,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // ForceNew makes this member the only member of its cluster. Use it when a majority of the members is permanently lost. Every Raft

@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/raft/internal/copywatch"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
@@ -52,7 +51,7 @@ type Log struct {
 	identity  atomic.Pointer[Identity] // the cluster and member that own the Raft log
 	// node is nil before Start.
 	node    atomic.Pointer[node]
-	started wake.Signal // signaled when Start has set Log.node
+	started wait.Signal // signaled when Start has set Log.node
 
 	// dbMu guards Log.db. Users of the database take the read lock. Log.replace cancels dbCtx, then takes the write lock.
 	dbMu        wait.RWMutex
@@ -60,7 +59,7 @@ type Log struct {
 	dbCtx       context.Context
 	cancelDBCtx context.CancelFunc
 	swapped     bool // a copy was renamed into place, but is not open yet
-	replaced    wake.Signal
+	replaced    wait.Signal
 	epoch       atomic.Uint64 // counts how often a fetched copy has replaced the database
 	healed      int64         // the rows that were healed in databases which have been replaced since
 
@@ -73,7 +72,7 @@ type Log struct {
 
 	flushing          wait.Mutex          // held during a flush
 	copying           *semaphore.Weighted // keeps scrubs from running during ServeCopy or Load; see lockForCopy and lockForScrub
-	freed             wake.Signal         // signaled when the semaphore above is released
+	freed             wait.Signal         // signaled when the semaphore above is released
 	saveRequests      chan struct{}
 	raftLog, database diskState
 	inReserve         atomic.Bool // see disk.go

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/damage"
+	"github.com/keelson-io/keelson/drivers/damage"
 )
 
 // Member is a voter or a learner in Raft's configuration. A learner receives entries but does not vote.

@@ -15,9 +15,9 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/internal/pace"
-	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // Network carries messages to the other members of the cluster.
@@ -93,8 +93,8 @@ type node struct {
 	term        atomic.Uint64
 	leader      atomic.Uint64 // 0: none is known
 	leading     atomic.Bool
-	changed     wake.Signal // the term or the leader has changed, or a stall or a disk failure has begun or ended
-	confChanged wake.Signal
+	changed     wait.Signal // the term or the leader has changed, or a stall or a disk failure has begun or ended
+	confChanged wait.Signal
 	// removed is closed when this member leaves the configuration.
 	removed   chan struct{}
 	isRemoved bool
@@ -112,7 +112,7 @@ type node struct {
 	// abstaining is the number of ticks for which this member still stays out of elections (recover.go).
 	abstaining int
 	// unmarked limits the log lines about a marker that cannot be written.
-	unmarked reminder.Reminder
+	unmarked logging.Reminder
 	// lost ends the loop. It is set when a message proves that the Raft log has lost entries, or has others than the leader.
 	lost error
 }

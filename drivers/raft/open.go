@@ -17,13 +17,13 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/lineage"
 )
 
 // Identity says which member of which cluster a Raft log belongs to.
@@ -35,7 +35,7 @@ func HasRaftLog(dir string) (bool, error) { return datadir.HasRaftLog(dir) }
 // create creates a Raft log. The directory must be missing or empty.
 func create(o Options, id Identity, snap *raftpb.Snapshot) error {
 	_ = os.Remove(o.Dir) // remove an empty directory; wal.Create reports a directory that is not empty
-	if err := syncdir.Path(filepath.Dir(o.Dir)); err != nil {
+	if err := disk.SyncPath(filepath.Dir(o.Dir)); err != nil {
 		return fmt.Errorf("sync the path of the Raft log: %w", err)
 	}
 	return wal.Create(o.wal(), id, snap)
@@ -114,7 +114,7 @@ func (o Options) syncBeforeFirstDatabase() error {
 	if there, err := HasRaftLog(o.Dir); err != nil || !there {
 		return err
 	}
-	if err := syncdir.Strict(filepath.Dir(o.Dir)); err != nil {
+	if err := disk.SyncStrictly(filepath.Dir(o.Dir)); err != nil {
 		return fmt.Errorf("sync the parent directory of the Raft log: %w", err)
 	}
 	return nil
@@ -178,7 +178,7 @@ func (l *Log) Adopt(ctx context.Context, id Identity, dir string) error {
 	if entry, hash := decodeMark(mark); entry.index > 0 {
 		// The database was used with an earlier Raft log. Begin the new Raft log after the last Raft entry that the database has.
 		// The earlier log may have had later terms without a write, and clients remember those.
-		snap = marker(entryID{entry.index, entry.term + headroom.Terms}, conf, end, hash)
+		snap = marker(entryID{entry.index, entry.term + lineage.TermDistance}, conf, end, hash)
 	}
 	if err := create(l.opts, id, snap); err != nil {
 		return fmt.Errorf("make the Raft log: %w", err)

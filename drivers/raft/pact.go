@@ -17,8 +17,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/wake"
-	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/drivers/datadir"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // This file has the steps by which a member of a pair makes a pact, claims it, and gives it up. PAIR.md explains them, and proves that
@@ -35,7 +35,7 @@ type pairing struct {
 	contact contact
 
 	published atomic.Pointer[PairState]
-	changed   wake.Signal
+	changed   wait.Signal
 }
 
 // PairState is a member's view of its pair.

@@ -11,8 +11,8 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
-	"github.com/keelson-io/keelson/internal/damage/salvage"
 )
 
 // Salvage reads what remains of the Raft log in dir, and relates it to what remains of the database. It changes nothing. It is meant
@@ -20,8 +20,8 @@ import (
 //
 // A Raft log also holds commands that were skipped or never committed. So Salvage returns a batch only if it continues the database as
 // a replay would, or if its ID is vouched for: by a row, by a marker, or by a command that follows the batch.
-func Salvage(dir string, db *salvage.Database) (*salvage.RaftLog, error) {
-	out := &salvage.RaftLog{End: db.Last}
+func Salvage(dir string, db *damage.SalvagedDatabase) (*damage.SalvagedRaftLog, error) {
+	out := &damage.SalvagedRaftLog{End: db.Last}
 	found := new(wal.Salvaged)
 	var err error
 	if out.Exists, err = HasRaftLog(dir); err == nil && out.Exists {
@@ -95,7 +95,7 @@ func (s *salvaging) newestCommitted(saved drivers.End) drivers.End {
 
 // salvaging is the state of one call of Salvage.
 type salvaging struct {
-	out      *salvage.RaftLog
+	out      *damage.SalvagedRaftLog
 	found    *wal.Salvaged
 	commands []command // one for each entry; the batch is nil if the entry is no command
 	// vouched has the ends that the log is known to have had: a row or a marker names each, or a command follows it.
@@ -107,7 +107,7 @@ type salvaging struct {
 }
 
 // read decodes the markers and entries. It moves out.End to the newest marker if that is further: the database was saved up to there.
-func (s *salvaging) read(db *salvage.Database) error {
+func (s *salvaging) read(db *damage.SalvagedDatabase) error {
 	vouch := func(end drivers.End) {
 		s.vouched[end] = true
 		// The database has another batch at this position, so the two belong to different histories.
@@ -124,7 +124,7 @@ func (s *salvaging) read(db *salvage.Database) error {
 		vouch(end)
 		newest, s.chains[end] = snap.GetMetadata(), hash
 		if end.Position >= s.out.End.Position {
-			s.out.End = salvage.End{End: end, Mark: encodeMark(entryID{newest.GetIndex(), newest.GetTerm()}, hash)}
+			s.out.End = damage.MarkedEnd{End: end, Mark: encodeMark(entryID{newest.GetIndex(), newest.GetTerm()}, hash)}
 		}
 	}
 	for _, end := range db.Ends {
@@ -158,7 +158,7 @@ func (s *salvaging) read(db *salvage.Database) error {
 }
 
 // replay sorts the commands into those up to out.End, those that continue it, and those after a gap.
-func (s *salvaging) replay(db *salvage.Database) {
+func (s *salvaging) replay(db *damage.SalvagedDatabase) {
 	out := s.out
 	last, _ := decodeMark(out.End.Mark)
 	gap := false         // an entry is missing since the batch at out.End
@@ -176,7 +176,7 @@ func (s *salvaging) replay(db *salvage.Database) {
 		if c.batch == nil {
 			continue
 		}
-		b := salvage.Batch{After: c.after.Position, Batch: c.batch}
+		b := damage.SalvagedBatch{After: c.after.Position, Batch: c.batch}
 		end := c.end()
 		if before, ok := s.chains[c.after]; ok {
 			s.chains[end] = chain(before, e.Data)
@@ -194,7 +194,7 @@ func (s *salvaging) replay(db *salvage.Database) {
 		case continuesLog && (s.vouched[end] || replayWouldApply):
 			// The server stopped before it saved this batch, or damage has cut off the end of the database.
 			out.Batches = append(out.Batches, b)
-			out.End = salvage.End{End: end, Mark: b.Mark}
+			out.End = damage.MarkedEnd{End: end, Mark: b.Mark}
 			gap = false
 		case beyondEnd && !out.Shared:
 			// Damage has destroyed the entries before this one. A single server has committed the batch all the same.

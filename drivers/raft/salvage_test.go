@@ -10,9 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/damage"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft/internal/wal"
-	"github.com/keelson-io/keelson/internal/damage/salvage"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -67,8 +67,8 @@ func TestSalvageTakesNoBatchInFlightForCommitted(t *testing.T) {
 			assert.OK(t, w.Save(hard, entries, true))
 			assert.OK(t, w.Close())
 
-			last := salvage.End{End: endAt(c.saved)}
-			log, err := Salvage(o.Dir, &salvage.Database{Last: last, Ends: map[int64]salvage.End{c.saved: last}})
+			last := damage.MarkedEnd{End: endAt(c.saved)}
+			log, err := Salvage(o.Dir, &damage.SalvagedDatabase{Last: last, Ends: map[int64]damage.MarkedEnd{c.saved: last}})
 			assert.OK(t, err)
 			if log.Newest != endAt(c.newest) || log.End.End != endAt(c.salvageableUpTo) {
 				t.Errorf("committed up to %d and salvageable up to %d, want %d and %d", log.Newest.Position, log.End.Position, c.newest, c.salvageableUpTo)

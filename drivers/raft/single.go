@@ -13,10 +13,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // A member that is alone uses the same write path as any other member. But its entries are committed as soon as they are persisted,
@@ -227,7 +226,7 @@ func (l *Log) Reserve(ctx context.Context) error {
 		return err
 	}
 	l.reservedFile.Store(true)
-	return errors.Join(f.Sync(), f.Close(), syncdir.Sync(l.opts.Dir))
+	return errors.Join(f.Sync(), f.Close(), disk.SyncDirectory(l.opts.Dir))
 }
 
 // Release implements drivers.Relaxer. The same save takes the last batches, so no copy of the database lacks both them and the note.

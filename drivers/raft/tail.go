@@ -11,9 +11,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/wake"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
 // The type "applied" is a batch that the tail holds in memory.
@@ -63,11 +63,11 @@ type tail struct {
 	// foreign is the end of the last batch that no local Append call waited for (see applied.foreign).
 	foreign drivers.End
 
-	moved     wake.Signal // a batch was added
-	filled    wake.Signal // pendingBytes rose above 0, or reached flushBytes
-	other     wake.Signal // a batch with applied.foreign set was added, or the tail was reset
-	room      wake.Signal // batches were flushed
-	confirmed wake.Signal // a batch is no longer ahead
+	moved     wait.Signal // a batch was added
+	filled    wait.Signal // pendingBytes rose above 0, or reached flushBytes
+	other     wait.Signal // a batch with applied.foreign set was added, or the tail was reset
+	room      wait.Signal // batches were flushed
+	confirmed wait.Signal // a batch is no longer ahead
 }
 
 func newTail(end drivers.End, chain uint64) *tail {

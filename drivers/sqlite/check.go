@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/drivers/datadir"
 )
 
 // errCheckInterrupted is the error of an SQLite integrity check that was cancelled because it would block commits.
@@ -38,7 +38,7 @@ func (l *Log) Check(ctx context.Context, report func(finding string)) error {
 	for ; !c.done; flush() {
 		switch err := l.read(ctx, c.slice); {
 		case errors.Is(err, drivers.ErrCorrupt):
-			if d, ok := errors.AsType[damage](err); ok {
+			if d, ok := errors.AsType[asDamage](err); ok {
 				err = d.cause // the advice is to run this check
 			}
 			collect(fmt.Sprintf("the rows after position %d cannot be read: %v", c.after, err))

@@ -9,10 +9,9 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 const (
@@ -33,7 +32,7 @@ type Copy struct {
 	file     *os.File // holds the flock
 	conn     *conn
 	inserter inserter
-	written  *ledger.Builder // the positions of all rows
+	written  *integrity.LedgerBuilder // the positions of all rows
 
 	last     int64   // the position of the last row written
 	hole     int64   // the highest position that is missing before the last row
@@ -70,7 +69,7 @@ func newCopy(path string, opts Options) (*Copy, error) {
 	if err := f.Close(); err != nil {
 		return nil, err
 	}
-	c := &Copy{path: path, written: new(ledger.Builder)}
+	c := &Copy{path: path, written: new(integrity.LedgerBuilder)}
 	if c.file, err = lockFile(path, false); err != nil {
 		return nil, err // another copy now owns the path, so do not remove it
 	}
@@ -268,7 +267,7 @@ func (c *Copy) finish(scrubbed int64, end drivers.End) error {
 	if err := checkComplete(c.file, c.path); err != nil {
 		return err
 	}
-	return syncdir.Strict(filepath.Dir(c.path))
+	return disk.SyncStrictly(filepath.Dir(c.path))
 }
 
 func (c *Copy) writeHead(scrubbed int64, end drivers.End) error {
@@ -372,20 +371,20 @@ func swap(path, copyPath string) (err error) {
 	if err := checkComplete(f, copyPath); err != nil {
 		return err
 	}
-	if err := syncdir.Strict(copyPath); err != nil {
+	if err := disk.SyncStrictly(copyPath); err != nil {
 		return err
 	}
 	dir := filepath.Dir(path)
 	// The removal of the old file's journal must be durable before the rename. Otherwise a power cut could bring that journal back, and
 	// SQLite would roll it back into the copy.
-	if err := syncdir.Strict(dir); err != nil {
+	if err := disk.SyncStrictly(dir); err != nil {
 		return err
 	}
 	if err := disk.RenameFile(copyPath, path); err != nil {
 		return err
 	}
 	// Make the rename durable. If this sync fails, the next Open syncs the directory before it creates a journal.
-	return syncdir.Strict(dir)
+	return disk.SyncStrictly(dir)
 }
 
 func sameDir(path, copyPath string) error {

@@ -11,9 +11,9 @@ import (
 	sqlite3 "github.com/mattn/go-sqlite3"
 
 	"github.com/keelson-io/keelson/drivers"
+	damaged "github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	damaged "github.com/keelson-io/keelson/internal/damage"
 )
 
 // classify wraps an SQLite or file system error with the matching error of package drivers, and with advice for the operator.
@@ -46,24 +46,24 @@ const (
 	damagedHeader = "If Keelson wrote this file, it is damaged: " + repairStore
 )
 
-// damage is an ErrCorrupt with the file and the remedy.
-type damage struct {
+// asDamage is an ErrCorrupt with the file and the remedy.
+type asDamage struct {
 	cause  error
 	advice string
 }
 
-func (d damage) Error() string { return d.cause.Error() + ". " + d.advice }
-func (d damage) Unwrap() error { return d.cause }
+func (d asDamage) Error() string { return d.cause.Error() + ". " + d.advice }
+func (d asDamage) Unwrap() error { return d.cause }
 
 // advise is like classify, but adds the advice to an ErrCorrupt that has none.
 func advise(err error, advice string) error {
-	if _, advised := errors.AsType[damage](err); advised {
+	if _, advised := errors.AsType[asDamage](err); advised {
 		return err
 	}
 	if err = classify(err); !errors.Is(err, drivers.ErrCorrupt) {
 		return err
 	}
-	return damage{cause: err, advice: advice}
+	return asDamage{cause: err, advice: advice}
 }
 
 // explain classifies an error of an open log. If the log is damaged, the result names the file and the remedy.

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/damage/salvage"
+	"github.com/keelson-io/keelson/drivers/damage"
 )
 
 // specimen is a closed log, with the rows that were written to it.
@@ -57,7 +57,7 @@ func newSpecimen(t testing.TB, pageSize int, plan []byte) *specimen {
 const specimenPlan = "\x00\x05\x80\x09\x10\x00\x48\x01\x00\x00\xa0\x02\x7f\xff\x08\x03\x00\x04\x20\x07"
 
 // compare checks that the rows that pass for intact are those that were written. Other damage may pass for a flipped bit.
-func (s *specimen) compare(t *testing.T, db *salvage.Database) {
+func (s *specimen) compare(t *testing.T, db *damage.SalvagedDatabase) {
 	for i, r := range db.Rows {
 		if i > 0 && r.Position <= db.Rows[i-1].Position || r.Position > db.Reach {
 			t.Errorf("row %d is out of order", r.Position)
@@ -103,7 +103,7 @@ func FuzzSalvageSound(f *testing.F) {
 		}
 		defer db.Close()
 		s.compare(t, db)
-		flawed := slices.ContainsFunc(db.Rows, func(r salvage.Row) bool { return r.BadValue || r.Mended || !r.Checked })
+		flawed := slices.ContainsFunc(db.Rows, func(r damage.SalvagedRow) bool { return r.BadValue || r.Mended || !r.Checked })
 		if len(db.Rows) != len(s.rows) || flawed || len(db.Missing)+len(db.Faults) > 0 || !db.EndKnown || db.Reach != s.last {
 			t.Errorf("got %d rows up to %d, want %d up to %d; missing: %v, faults: %q", len(db.Rows), db.Reach, len(s.rows), s.last, db.Missing, db.Faults)
 		}
@@ -192,7 +192,7 @@ func FuzzSalvage(f *testing.F) {
 			return
 		}
 		for p := range s.rows {
-			if p > db.Unlisted && !slices.Contains(db.Missing, p) && !slices.ContainsFunc(db.Rows, func(r salvage.Row) bool { return r.Position == p }) {
+			if p > db.Unlisted && !slices.Contains(db.Missing, p) && !slices.ContainsFunc(db.Rows, func(r damage.SalvagedRow) bool { return r.Position == p }) {
 				t.Errorf("row %d is neither there nor missing; faults: %q", p, db.Faults)
 			}
 		}

@@ -12,7 +12,6 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // journal is a rollback journal in SQLite's format (https://sqlite.org/fileformat2.html, section 3). It holds the old content
@@ -89,7 +88,7 @@ func (j *journal) add(db io.ReaderAt, pages []uint32) error {
 	}
 	// Without a durable name, a power cut could lose the whole journal and keep the overwritten pages.
 	if !j.named {
-		if err := syncdir.Strict(filepath.Dir(j.path)); err != nil {
+		if err := disk.SyncStrictly(filepath.Dir(j.path)); err != nil {
 			return err
 		}
 		j.named = true
@@ -199,7 +198,7 @@ func (j *journal) remove() error {
 	_ = j.file.Close() // the content is no longer needed
 	j.file = nil
 	// Until this sync, a power loss can bring the journal back. The journal then undoes the whole save.
-	if err := syncdir.Strict(filepath.Dir(j.path)); err != nil {
+	if err := disk.SyncStrictly(filepath.Dir(j.path)); err != nil {
 		return fmt.Errorf("%w: %w", errUndecided, err)
 	}
 	return nil

@@ -16,14 +16,12 @@ import (
 	sqlite3 "github.com/mattn/go-sqlite3"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/wake"
+	damaged "github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/drivers/sqlite/internal/memwal"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/reminder"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	damaged "github.com/keelson-io/keelson/internal/damage"
 )
 
 var (
@@ -73,13 +71,13 @@ type Log struct {
 	unresolved atomic.Bool
 	reserved   atomic.Bool // see state.go
 
-	wake   wake.Signal                              // wakes Follow
+	wake   wait.Signal                              // wakes Follow
 	saving atomic.Pointer[func(took time.Duration)] // see OnSave
 	hold   atomic.Pointer[func() bool]              // see HoldWhile
 
 	source       atomic.Pointer[func(context.Context, []int64) []Row] // see HealFrom
 	healed       atomic.Int64
-	healReminder *reminder.Reminder
+	healReminder *logging.Reminder
 
 	unreadable atomic.Pointer[damaged.ReadError] // see ReadFailure
 	readFailed chan struct{}                     // wakes Log.rereader; capacity 1
@@ -127,7 +125,7 @@ func Open(ctx context.Context, opts Options) (*Log, error) {
 		interruptCheck: make(chan struct{}),
 		freed:          make(chan struct{}, 1),
 		readFailed:     make(chan struct{}, 1),
-		healReminder:   new(reminder.Reminder),
+		healReminder:   new(logging.Reminder),
 	}
 	if err := l.open(); err != nil {
 		err = explainRefusal(l.blameDisk(err))
@@ -161,7 +159,7 @@ func (l *Log) open() error {
 	}
 	// The file's directory entry must be durable before a journal is created. Otherwise a power cut after a Swap could bring the old file
 	// back, and SQLite would roll the new file's journal back into it.
-	if err := syncdir.Strict(filepath.Dir(l.opts.Path)); err != nil {
+	if err := disk.SyncStrictly(filepath.Dir(l.opts.Path)); err != nil {
 		return err
 	}
 	removeLeftovers(l.opts.Path)

@@ -12,7 +12,6 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // checkFiles returns an error unless the database is a log, or its journal restores one. It changes nothing.
@@ -87,7 +86,7 @@ func (l *Log) recoverFiles() error {
 		return err
 	}
 	// The removal of the -journal and -wal files must be durable before anything else is written.
-	return syncdir.Strict(filepath.Dir(l.opts.Path))
+	return disk.SyncStrictly(filepath.Dir(l.opts.Path))
 }
 
 // replay makes SQLite write the journal or the -wal file into the database, and sync it.
@@ -196,7 +195,7 @@ const (
 	validForAt = 92
 )
 
-var errMixed error = damage{
+var errMixed error = asDamage{
 	cause:  fmt.Errorf("%w: the database was copied while a server wrote it, and mixes older and newer pages, or its header or its end is damaged", drivers.ErrCorrupt),
 	advice: "Use another copy, or " + repairStore,
 }

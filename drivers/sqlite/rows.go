@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/checksum"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 )
 
 // Row is a row of the log's table.
@@ -35,17 +35,17 @@ func (r *Row) Closes(batch drivers.BatchID) bool {
 }
 
 func (r *Row) metaIntact() bool {
-	return !r.Checked || checksum.Sums(r.Sums).MetaOK(r.Position, r.Kind, r.Closing, r.Meta)
+	return !r.Checked || integrity.Sums(r.Sums).MetaOK(r.Position, r.Kind, r.Closing, r.Meta)
 }
 
 func (r *Row) valueIntact() bool {
-	return !r.Damaged && (!r.Checked || checksum.Sums(r.Sums).ValueOK(r.Position, r.Value))
+	return !r.Damaged && (!r.Checked || integrity.Sums(r.Sums).ValueOK(r.Position, r.Value))
 }
 
 // seal gives the row checksums, unless it has some.
 func (r *Row) seal() {
 	if !r.Checked {
-		r.Sums, r.Checked = uint64(checksum.Of(r.Position, r.Kind, r.Closing, r.Meta, r.Value)), true
+		r.Sums, r.Checked = uint64(integrity.SumsOf(r.Position, r.Kind, r.Closing, r.Meta, r.Value)), true
 	}
 }
 

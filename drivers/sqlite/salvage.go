@@ -12,8 +12,8 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
-	"github.com/keelson-io/keelson/internal/damage/salvage"
+	"github.com/keelson-io/keelson/drivers/damage"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 )
 
 // Salvage reads what remains of the log at path, however damaged it is. It changes nothing, and is meant for keelson repair. Until the
@@ -21,8 +21,8 @@ import (
 //
 // The content of a position never changes. So a row that matches its checksums is right wherever it lies, even on a free page. Only
 // the ledger can tell whether such a row was scrubbed. A row without checksums is taken only from its place in the table.
-func Salvage(ctx context.Context, path string) (*salvage.Database, error) {
-	db := &salvage.Database{Ends: map[int64]salvage.End{}, Close: func() error { return nil }}
+func Salvage(ctx context.Context, path string) (*damage.SalvagedDatabase, error) {
+	db := &damage.SalvagedDatabase{Ends: map[int64]damage.MarkedEnd{}, Close: func() error { return nil }}
 	f, err := lockFile(path, true)
 	if errors.Is(err, fs.ErrNotExist) {
 		db.Faults = []string{"the file is missing"}
@@ -52,14 +52,14 @@ const (
 )
 
 type salvagedRow struct {
-	salvage.Row
+	damage.SalvagedRow
 	page uint32
 }
 
 // salvaging is the state of one call of Salvage.
 type salvaging struct {
 	pageFile
-	db   *salvage.Database
+	db   *damage.SalvagedDatabase
 	rows map[int64]salvagedRow
 
 	// hasHead is set if the head is intact, and hasDigest if it is also of a schema with a ledger.
@@ -240,7 +240,7 @@ func (s *salvaging) readTable(ctx context.Context, root uint32) {
 }
 
 // add keeps the best copy of a row.
-func (s *salvaging) add(r salvage.Row, page uint32) {
+func (s *salvaging) add(r damage.SalvagedRow, page uint32) {
 	if old, ok := s.rows[r.Position]; !ok || old.BadValue && !r.BadValue {
 		s.rows[r.Position] = salvagedRow{r, page}
 	}
@@ -248,7 +248,7 @@ func (s *salvaging) add(r salvage.Row, page uint32) {
 
 // rowList says which positions must have a row, as far as that is known.
 type rowList struct {
-	*ledger.Ledger
+	*integrity.Ledger
 	// pages has the numbers of the ledger's intact pages. It is nil if the whole ledger is known.
 	pages map[int64]bool
 	// open is set if the scrub mark may be above that of the ledger.
@@ -259,12 +259,12 @@ func (l rowList) knows(position int64) bool {
 	if position > l.Mark() {
 		return !l.open
 	}
-	return l.pages == nil || l.pages[position/ledger.Span]
+	return l.pages == nil || l.pages[position/integrity.LedgerSpan]
 }
 
 // readList reads the ledger. It rebuilds damaged pages from the table, and uses the result if the head's digest confirms it.
 func (s *salvaging) readList(root uint32) rowList {
-	var present ledger.Builder
+	var present integrity.LedgerBuilder
 	positions := slices.Sorted(maps.Keys(s.rows))
 	tableWhole := !s.tableDamaged()
 	for _, p := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(positions, s.badCells)))) {
@@ -278,14 +278,14 @@ func (s *salvaging) readList(root uint32) rowList {
 		return rowList{Ledger: present.Ledger(s.db.Scrubbed)}
 	}
 	records, whole := s.records(root)
-	pages, intact, listed := map[int64]ledger.Page{}, map[int64]bool{}, int64(0)
+	pages, intact, listed := map[int64]integrity.LedgerPage{}, map[int64]bool{}, int64(0)
 	for _, r := range records {
 		var data []byte
 		if len(r.columns) == 2 {
 			data, _ = r.columns[1].([]byte)
 		}
-		page := ledger.Page{Number: r.rowid, Data: data}
-		l, err := ledger.Decode(math.MaxInt64/2, []ledger.Page{page})
+		page := integrity.LedgerPage{Number: r.rowid, Data: data}
+		l, err := integrity.DecodeLedger(math.MaxInt64/2, []integrity.LedgerPage{page})
 		if err != nil {
 			whole = false
 			continue
@@ -295,9 +295,9 @@ func (s *salvaging) readList(root uint32) rowList {
 			listed = max(listed, p)
 		}
 	}
-	decode := func(mark int64) (*ledger.Ledger, error) {
-		byNumber := func(a, b ledger.Page) int { return cmp.Compare(a.Number, b.Number) }
-		return ledger.Decode(mark, slices.SortedFunc(maps.Values(pages), byNumber))
+	decode := func(mark int64) (*integrity.Ledger, error) {
+		byNumber := func(a, b integrity.LedgerPage) int { return cmp.Compare(a.Number, b.Number) }
+		return integrity.DecodeLedger(mark, slices.SortedFunc(maps.Values(pages), byNumber))
 	}
 	if !s.hasHead {
 		// The rows above the mark begin with the first one that the ledger does not reach.
@@ -306,12 +306,12 @@ func (s *salvaging) readList(root uint32) rowList {
 			s.db.Scrubbed = positions[i] - 1
 		}
 	}
-	confirmed := func(l *ledger.Ledger) bool { return s.hasDigest && int64(l.Digest()) == s.digest }
+	confirmed := func(l *integrity.Ledger) bool { return s.hasDigest && int64(l.Digest()) == s.digest }
 	onlyHeadLost := !s.hasHead && whole && tableWhole
 	stored, err := decode(s.db.Scrubbed)
 	switch {
 	case err != nil:
-		stored, intact = new(ledger.Builder).Ledger(s.db.Scrubbed), map[int64]bool{}
+		stored, intact = new(integrity.LedgerBuilder).Ledger(s.db.Scrubbed), map[int64]bool{}
 	case confirmed(stored), onlyHeadLost:
 		return rowList{Ledger: stored}
 	}
@@ -391,14 +391,14 @@ const maxMissing = 1 << 26
 func (s *salvaging) finish(list rowList) error {
 	db := s.db
 	for _, p := range slices.Sorted(maps.Keys(s.rows)) {
-		r := s.rows[p].Row
+		r := s.rows[p].SalvagedRow
 		if scrubbed := list.pages == nil && !list.Has(p); scrubbed {
 			continue
 		}
 		db.Rows = append(db.Rows, r)
 		db.Reach = max(db.Reach, p)
 		if c, err := decodeClosing(r.Closing); err == nil {
-			db.Last = salvage.End{End: drivers.End{Position: p, Batch: c.id}, Mark: c.mark}
+			db.Last = damage.MarkedEnd{End: drivers.End{Position: p, Batch: c.id}, Mark: c.mark}
 			db.Ends[p] = db.Last
 		}
 	}

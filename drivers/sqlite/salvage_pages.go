@@ -9,7 +9,7 @@ import (
 	"os"
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/damage/salvage"
+	"github.com/keelson-io/keelson/drivers/damage"
 )
 
 // This file reads SQLite's file format without SQLite (https://sqlite.org/fileformat2.html). It trusts no byte, and writes none.
@@ -316,7 +316,7 @@ func repairRow(r *Row) bool {
 	if r.metaIntact() {
 		parts = [][]byte{sums, r.Value}
 	}
-	return slices.ContainsFunc(parts, func(b []byte) bool { return len(b) <= salvage.MendBytes && flipUntil(b, intact) })
+	return slices.ContainsFunc(parts, func(b []byte) bool { return len(b) <= damage.MendBytes && flipUntil(b, intact) })
 }
 
 // flipUntil flips each bit of b in turn. It leaves the bit flipped for which intact returns true.
@@ -332,8 +332,8 @@ func flipUntil(b []byte, intact func() bool) bool {
 }
 
 // salvaged describes a row with an intact meta. It keeps none of the row's bytes in use.
-func salvaged(r *Row, value func() ([]byte, error)) salvage.Row {
-	return salvage.Row{
+func salvaged(r *Row, value func() ([]byte, error)) damage.SalvagedRow {
+	return damage.SalvagedRow{
 		Position: r.Position, Kind: r.Kind, Closing: bytes.Clone(r.Closing), Meta: bytes.Clone(r.Meta),
 		Sums: r.Sums, Checked: r.Checked, BadValue: !r.valueIntact(), Value: value,
 	}

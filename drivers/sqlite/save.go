@@ -15,7 +15,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -39,7 +39,7 @@ type saver struct {
 	retryAt atomic.Int64
 
 	failed   atomic.Bool // the last save failed
-	reminder reminder.Reminder
+	reminder logging.Reminder
 }
 
 const (

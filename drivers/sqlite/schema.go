@@ -16,10 +16,10 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/owner"
-	"github.com/keelson-io/keelson/internal/base/reminder"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -144,16 +144,16 @@ func create(o Options) error {
 	if err := makeLog(tmp.Name(), o); err != nil {
 		return err
 	}
-	if err := syncdir.Strict(tmp.Name()); err != nil {
+	if err := disk.SyncStrictly(tmp.Name()); err != nil {
 		return err
 	}
-	if err := syncdir.RenameNoReplace(tmp.Name(), o.Path); err != nil {
+	if err := disk.RenameNoReplace(tmp.Name(), o.Path); err != nil {
 		// Another process may have been faster. It may even have removed the temporary file (see removeLeftovers).
 		if _, missing := os.Lstat(o.Path); missing != nil {
 			return err
 		}
 	}
-	return syncdir.Strict(filepath.Dir(o.Path))
+	return disk.SyncStrictly(filepath.Dir(o.Path))
 }
 
 // tmpInfix is part of the temporary name under which a new log file is built.
@@ -248,7 +248,7 @@ func takeStock(c *conn) error {
 	if err := checkScrubMark(scrubbed, end.Position); err != nil {
 		return err // a checksum would make the damaged mark look intact
 	}
-	var rows ledger.Builder
+	var rows integrity.LedgerBuilder
 	last := int64(0)
 	err = c.each("SELECT position FROM log WHERE position <= ?1 ORDER BY position", 1, func(row []driver.Value) error {
 		position := asInt(row[0])
@@ -276,7 +276,7 @@ func (l *Log) sealer(ctx context.Context) {
 		return
 	}
 	l.opts.Logger.Info("adding checksums to the rows of an older Keelson", "path", l.opts.Path)
-	var failure reminder.Reminder
+	var failure logging.Reminder
 	for l.state.Load().unchecked > 0 {
 		pause := time.Second
 		if !l.held() { // otherwise saves are paused, so leave the WAL's limited memory for appends

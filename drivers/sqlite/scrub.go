@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/base/mounts"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -43,7 +43,7 @@ func (l *Log) scrub(ctx context.Context, positions []int64) error {
 	}
 	before := l.state.Load()
 	now := *before
-	var changed []ledger.Page
+	var changed []integrity.LedgerPage
 	now.ledger, changed = before.ledger.Without(positions)
 	now.scrubbed = now.ledger.Mark()
 	err := l.writer.delete(positions, &now.head, changed)
@@ -96,7 +96,7 @@ func ascending(positions []int64) error {
 }
 
 // delete begins a transaction, deletes each range of consecutive positions, and writes the new head.
-func (w *writer) delete(positions []int64, h *head, changed []ledger.Page) error {
+func (w *writer) delete(positions []int64, h *head, changed []integrity.LedgerPage) error {
 	if err := w.beginClean(); err != nil {
 		return err
 	}
@@ -148,7 +148,7 @@ const reserveTime = 10 * time.Minute
 func (l *Log) vacuumer(ctx context.Context) {
 	idle := time.NewTimer(reserveTime)
 	defer idle.Stop()
-	var failure reminder.Reminder
+	var failure logging.Reminder
 	for {
 		var reserve int64
 		select {
@@ -204,7 +204,7 @@ func (l *Log) releaseFreePages(ctx context.Context, reserve int64) error {
 	}
 }
 
-func (l *Log) space() mounts.Space { return mounts.SpaceOf(filepath.Dir(l.opts.Path)) }
+func (l *Log) space() disk.Space { return disk.SpaceOf(filepath.Dir(l.opts.Path)) }
 
 // vacuumSlice moves some pages from the end of the file into free pages. It first waits for any running page check (checkPages). During
 // such a check saves are delayed, so the moved pages would fill the WAL. A full WAL would force a save, which would interrupt the check.

@@ -9,8 +9,7 @@ import (
 	"math"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/drivers/internal/checksum"
-	"github.com/keelson-io/keelson/drivers/internal/ledger"
+	"github.com/keelson-io/keelson/drivers/internal/integrity"
 )
 
 // state is where the log ends, and which rows it has.
@@ -109,7 +108,7 @@ func (l *Log) LastMark() (drivers.End, Mark) {
 type head struct {
 	scrubbed int64
 	// ledger is nil in an inspection of a log before schema 3. Any row up to the scrub mark may then be missing.
-	ledger *ledger.Ledger
+	ledger *integrity.Ledger
 	// unchecked is the position up to which rows may lack checksums.
 	unchecked int64
 	// reached is a position that the log has reached. It shows that rows have vanished from the end of a closed log.
@@ -117,7 +116,7 @@ type head struct {
 }
 
 // readHead reads and checks the head. If the stored ledger equals "known", its pages are not read again.
-func readHead(c *conn, known *ledger.Ledger) (head, error) {
+func readHead(c *conn, known *integrity.Ledger) (head, error) {
 	version, err := c.getInt("PRAGMA user_version")
 	if err != nil {
 		return head{}, err
@@ -151,24 +150,24 @@ func readHead(c *conn, known *ledger.Ledger) (head, error) {
 }
 
 func (h *head) sum(digest int64) int64 {
-	return int64(checksum.Numbers(h.scrubbed, h.unchecked, h.reached, digest))
+	return int64(integrity.SumOfNumbers(h.scrubbed, h.unchecked, h.reached, digest))
 }
 
-func readLedger(c *conn, mark int64) (*ledger.Ledger, error) {
-	var pages []ledger.Page
+func readLedger(c *conn, mark int64) (*integrity.Ledger, error) {
+	var pages []integrity.LedgerPage
 	err := c.each("SELECT page, runs FROM ledger ORDER BY page", 2, func(row []driver.Value) error {
 		data, _ := row[1].([]byte)
-		pages = append(pages, ledger.Page{Number: asInt(row[0]), Data: data})
+		pages = append(pages, integrity.LedgerPage{Number: asInt(row[0]), Data: data})
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	return ledger.Decode(mark, pages)
+	return integrity.DecodeLedger(mark, pages)
 }
 
 // write stores the head and the changed pages of its ledger, in the connection's open transaction.
-func (h *head) write(c *conn, changed []ledger.Page) error {
+func (h *head) write(c *conn, changed []integrity.LedgerPage) error {
 	for _, p := range changed {
 		var err error
 		if p.Data == nil {

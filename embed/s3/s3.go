@@ -8,4 +8,4 @@
 // The package exists because an S3 client adds 3.5 MB to a program.
 package s3
 
-import _ "github.com/keelson-io/keelson/internal/backup/destination/s3" // registers the scheme
+import _ "github.com/keelson-io/keelson/internal/destination/s3" // registers the scheme

@@ -11,10 +11,10 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/embed"
 	"github.com/keelson-io/keelson/embed/kine/endpoint"
 	_ "github.com/keelson-io/keelson/embed/s3"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"

@@ -11,13 +11,13 @@ package tracing
 import (
 	"log/slog"
 
-	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/node/tracing"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/tracing"
 )
 
 func init() {
-	process.OpenTracer = func(o config.Options, logger *slog.Logger) (process.Tracer, error) {
+	server.OpenTracer = func(o config.Options, logger *slog.Logger) (server.Tracer, error) {
 		t, err := tracing.Open(tracing.Options{
 			Address: o.DistributedTracingAddress, Service: o.DistributedTracingServiceName, Instance: o.DistributedTracingInstanceID,
 			PerMillion: o.DistributedTracingSamplingRate, Logger: logger,

@@ -18,11 +18,11 @@ import (
 	grpcpeer "google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/peer"
+	"github.com/keelson-io/keelson/server/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -304,4 +304,4 @@ func (s surveyor) hello(ctx context.Context, url string) (*peerspb.State, error)
 }
 
 // plainError returns the error of a call without gRPC's wrapping.
-func plainError(err error) error { return errors.New(rpctext.Plain(status.Convert(err).Message())) }
+func plainError(err error) error { return errors.New(reason.PlainText(status.Convert(err).Message())) }

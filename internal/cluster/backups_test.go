@@ -4,8 +4,8 @@ import (
 	"context"
 	"testing"
 
-	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/drivers/datadir"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )

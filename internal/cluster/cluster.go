@@ -9,20 +9,19 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
-	"github.com/keelson-io/keelson/internal/lineage/raise"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/node/start"
-	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/metrics"
 	"github.com/keelson-io/keelson/server/peer"
+	"github.com/keelson-io/keelson/server/start"
+	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/lessor"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -316,7 +315,7 @@ type replica struct {
 
 	log   *raft.Log
 	store *sqllog.Store // nil until Cluster.Start
-	guard *raise.Guard  // likewise
+	guard *store.Guard  // likewise
 }
 
 // Self returns the IDs of this member and its cluster.

@@ -11,19 +11,19 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/damage"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/damage/salvage"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/server/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file is for a server with --peers whose data is damaged, or was rolled back. Such a server may join anew only if the
-// leader has all its writes, so it must find out what its newest write is. See "Damaged data" in internal/cluster/selfmanage/DESIGN.md.
+// leader has all its writes, so it must find out what its newest write is. See "Damaged data" in server/selfmanage/DESIGN.md.
 
 // ListFiles returns a text that changes with the database or the Raft log. A file that cannot be listed counts as missing.
 func ListFiles(o datadir.Dirs) string {
@@ -85,7 +85,7 @@ func ExamineDamaged(ctx context.Context, o datadir.Dirs) (_ *selfmanage.Remains,
 }
 
 // salvagedLineage returns the lineage at the newest committed batch, or nil.
-func salvagedLineage(db *salvage.Database, log *salvage.RaftLog) *lineage.Lineage {
+func salvagedLineage(db *damage.SalvagedDatabase, log *damage.SalvagedRaftLog) *lineage.Lineage {
 	var r mvcc.LineageReader
 	for _, row := range db.Rows {
 		_ = r.Add(&drivers.Entry{Position: row.Position, Kind: row.Kind, Meta: row.Meta}) // it counts as lost
@@ -102,13 +102,13 @@ func salvagedLineage(db *salvage.Database, log *salvage.RaftLog) *lineage.Lineag
 
 // hasDiverged reports whether the Raft log has batches that do not continue this member's data, although no entry is missing.
 // They may have come from the leader. That the leader has the newest batch then proves nothing.
-func hasDiverged(log *salvage.RaftLog) bool {
+func hasDiverged(log *damage.SalvagedRaftLog) bool {
 	complete := log.Exists && (log.Fault == nil || log.Certain)
 	return log.Foreign || complete && log.Newest.Position > log.End.Position
 }
 
 // clusterOf returns the cluster ID in the newest readable row of a member, or 0.
-func clusterOf(db *salvage.Database) (id uint64) {
+func clusterOf(db *damage.SalvagedDatabase) (id uint64) {
 	for _, row := range db.Rows {
 		if row.Kind != mvcc.KindMember && row.Kind != mvcc.KindJoined {
 			continue

@@ -14,14 +14,13 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/server/datastore"
+	"github.com/keelson-io/keelson/server/start"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -189,7 +188,7 @@ func (c *Cluster) forcingRequests(ix *mvcc.Index) (requests []any) {
 	}
 	if c.forcing.recovery && c.forcing.bump == 0 {
 		known := max(ix.Rev, c.forcing.revived.GetRevision()) // clients of a history that is given up have seen its revisions
-		c.forcing.bump = uint64(headroom.First(headroom.Restored, known, opts.Machine.Now()) - ix.Rev)
+		c.forcing.bump = uint64(lineage.FirstRevision(lineage.CauseRestored, known, opts.Machine.Now()) - ix.Rev)
 	}
 	if c.forcing.bump > 0 || ix.Standby().Active() { // a standby raises nothing, but notes the loss
 		requests = append(requests, &mvcc.Bump{By: int64(c.forcing.bump)})

@@ -13,9 +13,9 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/cluster"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/await"

@@ -11,14 +11,13 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/cluster/discovery"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/server/membership"
+	"github.com/keelson-io/keelson/server/start"
 )
 
 // This file gives a server its first Raft log, and finds the other members until the log lists them.
@@ -182,7 +181,7 @@ func (o *Options) Discover(ctx context.Context, dir *datadir.Contents) error {
 	case data:
 		return nil
 	}
-	list, err := discovery.Find(ctx, &opts.Founding, o.Logger)
+	list, err := findFounders(ctx, &opts.Founding, o.Logger)
 	if err != nil {
 		return err
 	}

@@ -10,17 +10,16 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/cluster/picture"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/start"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/look"
-	"github.com/keelson-io/keelson/internal/status/picture"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/peer"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/server/selfmanage"
+	"github.com/keelson-io/keelson/server/start"
 )
 
 // This file has what a member with --peers does while it knows no leader, and the ways in which such a member begins again.
@@ -138,7 +137,7 @@ func (m *manager) mayRecover(ctx context.Context, order datadir.Order) (survey s
 		return nil, nil, "", err
 	}
 	all := m.allServers()
-	p := look.Histories(ctx, m.surveyor().dialing.Machine, all, func() selfmanage.Survey {
+	p := picture.LookAtHistories(ctx, m.surveyor().dialing.Machine, all, func() selfmanage.Survey {
 		survey = m.surveyor().ask(ctx, all, own)
 		return survey
 	})

@@ -14,11 +14,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/start"
+	"github.com/keelson-io/keelson/server/start"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -41,7 +41,7 @@ const (
 // NoteCall carries out start.NoteCall.
 func NoteCall(dataDir string) error {
 	path := datadir.Called.In(dataDir)
-	if err := syncdir.MkdirAll(filepath.Dir(path)); err != nil {
+	if err := disk.MkdirAllSynced(filepath.Dir(path)); err != nil {
 		return err
 	}
 	return datadir.WriteFile(path, []byte(calledText))

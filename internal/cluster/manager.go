@@ -13,19 +13,19 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/server/membership"
+	"github.com/keelson-io/keelson/server/selfmanage"
+	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file has what the leader does with --peers. admit.go answers other servers, and leaderless.go is for a member without a leader.
-// The rules are in internal/cluster/selfmanage/DESIGN.md.
+// The rules are in server/selfmanage/DESIGN.md.
 
 const (
 	// The manager looks at the cluster every busyInterval while something is changing, and else every idleInterval.
@@ -82,8 +82,8 @@ type manager struct {
 
 	// Only manager.run uses these fields.
 	leaderlessSince, troubleSince, surveyedAt time.Time
-	warnings                                  reminder.Reminder
-	advice                                    reminder.Latest
+	warnings                                  logging.Reminder
+	advice                                    logging.LatestReminder
 }
 
 func newManager(c *Cluster, o Options, restoredAlone bool) *manager {

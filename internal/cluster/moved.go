@@ -9,13 +9,13 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/server/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file lets members find each other through --peers when the peer URLs in the log are out of date. See "New peer URLs" in
-// internal/cluster/selfmanage/DESIGN.md.
+// server/selfmanage/DESIGN.md.
 
 // A router knows where the members of a managed cluster are.
 type router struct {

@@ -17,9 +17,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
-	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/peer"
+	"github.com/keelson-io/keelson/server/store"
 )
 
 // The files pair*.go decide when a member with --witness takes the steps of drivers/raft/PAIR.md. A pair runs five loops:

@@ -10,12 +10,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
-	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 )
 
@@ -135,7 +135,7 @@ var errOldData = errors.New("the witness says that this member's data is stale: 
 // won only once, so an unfit member must not claim: it would keep a healthy partner from taking over.
 func (p *pair) claim(ctx context.Context, s raft.PairState, lostAt time.Time) error {
 	failure := p.log.Failure()
-	if errors.Is(failure, mounts.ErrReserve) && time.Since(lostAt) >= reserveDelay {
+	if errors.Is(failure, disk.ErrReserve) && time.Since(lostAt) >= reserveDelay {
 		failure = nil // it can free space only if it goes on
 	}
 	switch unfit := p.unfitWith(failure); {

@@ -9,11 +9,11 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/server/selfmanage"
+	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

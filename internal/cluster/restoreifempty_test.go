@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -69,7 +69,7 @@ func (c *backedCluster) restored(t *testing.T, members ...int) {
 			_, err := n.Data.Linearizable(ctx)
 			return err
 		})
-		assert.Equal(t, n.Data.Index().Identity().Restored, c.revision+headroom.Revisions)
+		assert.Equal(t, n.Data.Index().Identity().Restored, c.revision+lineage.RestoreDistance)
 		assert.Equal(t, etcdtest.Get(t, nt.ClientAs(t, "root", c.Clients[i]), "k"), "v")
 	}
 }
@@ -100,7 +100,7 @@ func TestClusterComesBackAboveItsLastRestore(t *testing.T) {
 				}
 				return err
 			})
-			if next <= seen || next > headroom.Floor(time.Now()) {
+			if next <= seen || next > lineage.RevisionFloor(time.Now()) {
 				t.Errorf("a write gets revision %d after %d, want one raise to the floor", next, seen)
 			}
 			seen = next

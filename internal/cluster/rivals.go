@@ -12,16 +12,16 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/server/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // This file has how a member with --peers looks for other histories of its cluster. It surveys its peers before it serves, again
 // before it votes, and then for as long as one of them is not connected. selfmanage.History.Judge decides who gives way, and
-// manager.giveWay stops that side. See "Two histories" in internal/cluster/selfmanage/DESIGN.md.
+// manager.giveWay stops that side. See "Two histories" in server/selfmanage/DESIGN.md.
 
 const (
 	// startSurveyTimeout limits the survey that a starting member makes before it votes.

@@ -17,11 +17,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/cluster"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -32,7 +32,7 @@ import (
 type managed struct {
 	nt.Members
 	t       *testing.T
-	running [4]atomic.Pointer[process.Process]
+	running [4]atomic.Pointer[server.Process]
 	stops   [4]func()
 	// once keeps the servers from beginning again, as if that took very long.
 	once atomic.Bool
@@ -53,7 +53,7 @@ func (m *managed) start(i int, more ...string) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		p, err := process.Open(ctx, opts, process.Host{Logger: slog.New(slog.DiscardHandler)})
+		p, err := server.Open(ctx, opts, server.Host{Logger: slog.New(slog.DiscardHandler)})
 		for p != nil {
 			m.running[i].Store(p)
 			ended, last := p.Run(ctx), p
@@ -111,7 +111,7 @@ func (m *managed) awaitSize(size int) (ids []uint64) {
 }
 
 // onLeader repeats a request until a server has done it.
-func (m *managed) onLeader(what string, do func(*process.Process) error) {
+func (m *managed) onLeader(what string, do func(*server.Process) error) {
 	m.t.Helper()
 	await.Until(m.t, what, func() bool {
 		for i := range m.running {
@@ -125,7 +125,7 @@ func (m *managed) onLeader(what string, do func(*process.Process) error) {
 
 func (m *managed) resize(size int) []uint64 {
 	m.t.Helper()
-	m.onLeader("the new size", func(p *process.Process) error {
+	m.onLeader("the new size", func(p *server.Process) error {
 		_, err := p.Store().Group.(*cluster.Cluster).Resize(nt.Patient(m.t), size)
 		return err
 	})
@@ -140,7 +140,7 @@ func TestSelfManagedLife(t *testing.T) {
 			m.start(i)
 		}
 		founded := m.awaitSize(3)
-		m.onLeader("a put", func(p *process.Process) error {
+		m.onLeader("a put", func(p *server.Process) error {
 			_, err := p.Store().Data.Do(nt.Patient(t), &pb.PutRequest{Key: []byte("k")}, 0)
 			return err
 		})
@@ -148,7 +148,7 @@ func TestSelfManagedLife(t *testing.T) {
 			t.Errorf("recovering a healthy cluster: got %v, want a refusal", err)
 		}
 
-		m.onLeader("an alarm", func(p *process.Process) error {
+		m.onLeader("an alarm", func(p *server.Process) error {
 			_, err := p.Store().Data.Do(nt.Patient(t), &pb.AlarmRequest{
 				Action: pb.AlarmRequest_ACTIVATE, MemberID: founded[0], Alarm: pb.AlarmType_CORRUPT,
 			}, 0)

@@ -11,10 +11,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/start"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
+	"github.com/keelson-io/keelson/server/start"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 

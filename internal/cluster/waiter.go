@@ -18,14 +18,14 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/node/start"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
+	"github.com/keelson-io/keelson/server/selfmanage"
+	"github.com/keelson-io/keelson/server/start"
 )
 
 // This file has what a server does on the peer port while it is no running member. Package start decides when.
@@ -206,7 +206,7 @@ func AskMembers(ctx context.Context, dialing peer.Dialing, members []*pb.Member)
 			view, err := dialing.Members(ctx, m.PeerURLs)
 			answers[i] = start.Answer{Member: m, View: view, Vacant: vacantMembersIn(err)}
 			if err != nil { // the last line is about the last URL
-				text := rpctext.Plain(err.Error())
+				text := reason.PlainText(err.Error())
 				answers[i].Silence = text[strings.LastIndexByte(text, '\n')+1:]
 			}
 		})

@@ -6,12 +6,11 @@ import (
 	"log/slog"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/lineage/raise"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -51,14 +50,14 @@ func (c *Cluster) leaveLowTerm(ctx context.Context, term uint64) bool {
 // learnOfCutLog is called at a start, and when Raft has found committed entries missing.
 func (c *Cluster) learnOfCutLog() {
 	if revision, lost := datadir.LostAfter(c.flags.DataDir, c.store.Index().Rev); lost {
-		c.guard.Learn(raise.Of(raise.History{Name: "the end of its Raft log", Revision: revision, Lost: true}))
+		c.guard.Learn(store.EvidenceOf(store.History{Name: "the end of its Raft log", Revision: revision, Lost: true}))
 	}
 }
 
 // learnOfRestore finishes a restore of several members, each of which has left out the floor. The first raise ends that for all.
 func (c *Cluster) learnOfRestore() {
-	if revision := datadir.UnraisedAt(c.flags.DataDir); revision > 0 && headroom.Floor(c.flags.Machine.Now()) > 0 {
-		c.guard.Learn(raise.Of(raise.History{Name: "any writes that followed its backup", Revision: revision, Lost: true, Unknown: true}))
+	if revision := datadir.UnraisedAt(c.flags.DataDir); revision > 0 && lineage.RevisionFloor(c.flags.Machine.Now()) > 0 {
+		c.guard.Learn(store.EvidenceOf(store.History{Name: "any writes that followed its backup", Revision: revision, Lost: true, Unknown: true}))
 	}
 }
 
@@ -82,19 +81,19 @@ func (c *Cluster) learnOfDivergence(ctx context.Context) {
 			revision = theirs.GetHeader().GetRevision()
 			c.rivalry.diverged.Store(m.ID, revision)
 		}
-		c.learn(raise.History{Name: fmt.Sprintf("the writes of the member %x", m.ID), Revision: revision, Lost: true})
+		c.learn(store.History{Name: fmt.Sprintf("the writes of the member %x", m.ID), Revision: revision, Lost: true})
 	}
 }
 
 // learnOfPeer is called with the state of a server that has given way to this history, and serves its own no more.
 func (r *replica) learnOfPeer(s *peerspb.State) {
-	r.learn(raise.History{Name: "the former data of " + s.Name, Revision: s.Revision, Lineage: lineage.Decode(s.Lineage)})
+	r.learn(store.History{Name: "the former data of " + s.Name, Revision: s.Revision, Lineage: lineage.Decode(s.Lineage)})
 }
 
 // learn passes a history on if this member leads. The callers repeat it, and most histories are known by then.
-func (r *replica) learn(h raise.History) {
+func (r *replica) learn(h store.History) {
 	if _, _, leading, _ := r.log.Leader(); leading && h.LostIn(r.store.Index()) {
-		r.guard.Learn(raise.Of(h))
+		r.guard.Learn(store.EvidenceOf(h))
 	}
 }
 

@@ -11,11 +11,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/drivers/datadir"
+	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -316,7 +316,7 @@ func majorityWentBack(t *testing.T) {
 	s.Put(0, "unaware")
 	s.Start(2)
 	awaitSuperseded(t, s, 2)
-	await.Until(t, "a raise", func() bool { return headerOf(s, 0).Revision > headroom.Unattended })
+	await.Until(t, "a raise", func() bool { return headerOf(s, 0).Revision > lineage.UnattendedDistance })
 	wantAbove(t, headerOf(s, 1), seen)
 	wantCompacted(t, resume(t, s, 1, seen.Revision)())
 }
@@ -338,7 +338,7 @@ func formerMemberHadRaised(t *testing.T) {
 	_, stop = s.First(1).StartOne(t, 0, s.Flags[1:]...) // without --peers it meets nobody
 	seen := headerOf(s, 0)
 	stop()
-	if seen.Revision < headroom.Unattended {
+	if seen.Revision < lineage.UnattendedDistance {
 		t.Fatalf("the old copy is at revision %d", seen.Revision)
 	}
 	s.Start(0)

@@ -15,16 +15,16 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/drivers/datadir"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/protocol/healpb"
 	"github.com/keelson-io/keelson/internal/status/reclaim"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/datastore"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 var _ admin.Host = (*Host)(nil)
@@ -39,7 +39,7 @@ func (h *Host) Make(ctx context.Context, s *catalog.Entry) error {
 	t := tenantOf(s)
 	made := false
 	t.New = true
-	err := h.serve(running, t, events{ready: func(*process.HostedStore) { made = true; stop() }, diverged: func(error) {}, panicked: stop})
+	err := h.serve(running, t, events{ready: func(*server.HostedStore) { made = true; stop() }, diverged: func(error) {}, panicked: stop})
 	if err == nil && !made {
 		return ctx.Err()
 	}
@@ -80,7 +80,7 @@ func (h *Host) Drop(ctx context.Context, location string) error {
 	case !errors.Is(err, fs.ErrNotExist):
 		return err
 	}
-	return errors.Join(os.RemoveAll(dir), syncdir.Sync(stores))
+	return errors.Join(os.RemoveAll(dir), disk.SyncDirectory(stores))
 }
 
 // Describe implements admin.Host.

@@ -12,16 +12,15 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/backup/agekeys"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/diagnose"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/diagnose"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // The backup has each entry of the catalog, so that the stores of a lost host can be recovered with their settings. A host that starts empty
@@ -38,7 +37,7 @@ const (
 
 // catalogSaver keeps the backup of the catalog.
 type catalogSaver struct {
-	catalogbackup.Backup
+	catalog.Backup
 	catalog catalog.Catalog // not traced, so that tombstones can be removed
 	// name is that of the destination.
 	name string
@@ -67,7 +66,7 @@ func (h *Host) openSaver() error {
 	if err != nil {
 		return err
 	}
-	h.saver = &catalogSaver{Backup: catalogbackup.Backup{Place: place}, catalog: plain, name: h.settings.backup.name, sleep: wait.Sleep}
+	h.saver = &catalogSaver{Backup: catalog.Backup{Place: place}, catalog: plain, name: h.settings.backup.name, sleep: wait.Sleep}
 	h.saver.Recipients, err = agekeys.Recipients(h.settings.backup.recipients)
 	return err
 }
@@ -77,7 +76,7 @@ var saveBackoff = wait.Backoff{First: time.Second, Max: saveTime}
 // saveCatalog saves each change of the catalog, until ctx ends. No command waits for that.
 func (h *Host) saveCatalog(ctx context.Context) error {
 	var (
-		reasons  reminder.Reminder
+		reasons  logging.Reminder
 		tried    *catalog.Listing
 		err      error
 		due      time.Time
@@ -118,7 +117,7 @@ func (h *Host) saveCatalog(ctx context.Context) error {
 
 // listBackup lists the backup, and then reads the catalog. In the other order, an entry that another host has saved in between would look
 // like a change that the catalog has lost.
-func (s *catalogSaver) listBackup(ctx context.Context) (map[string]catalogbackup.History, *catalog.Listing, error) {
+func (s *catalogSaver) listBackup(ctx context.Context) (map[string]catalog.History, *catalog.Listing, error) {
 	histories, err := s.List(ctx)
 	if err != nil {
 		return nil, nil, err
@@ -144,7 +143,7 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 	}
 	for name := range all.Stores {
 		if histories[name] == nil {
-			histories[name] = catalogbackup.History{}
+			histories[name] = catalog.History{}
 		}
 	}
 	troubles := map[string]condition.Condition{}
@@ -157,7 +156,7 @@ func (s *catalogSaver) save(ctx context.Context, known *catalog.Listing) error {
 			continue // it is reported already, and the backup may know better
 		}
 		switch err := s.Save(ctx, history, e); {
-		case errors.Is(err, catalogbackup.ErrNewer):
+		case errors.Is(err, catalog.ErrBackupNewer):
 			troubles[name] = newerCatalog(name, history, e)
 			hasAll = false // its remedy is a purge and a recovery, which may come before the next comparison
 		case err != nil:
@@ -222,7 +221,7 @@ func (s *catalogSaver) unsaved(err error) condition.Condition {
 	}
 }
 
-func newerCatalog(name string, history catalogbackup.History, e *catalog.Entry) condition.Condition {
+func newerCatalog(name string, history catalog.History, e *catalog.Entry) condition.Condition {
 	c := condition.Condition{Name: condition.NewerCatalog}
 	keep := admin.Call("keep it as the host has it", "accept", name)
 	purge := admin.Call("delete the host's store for good", "delete", name, "--purge")

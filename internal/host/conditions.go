@@ -17,16 +17,16 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"github.com/keelson-io/keelson/internal/backup/restore"
-	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/node/selfcheck"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/diagnose"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/status/selfcheck"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/diagnose"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // The host has one list of conditions for itself, and one for each store. A fault of the disk or the database is only in the host's list,
@@ -274,7 +274,7 @@ func (h *Host) diskFull() condition.Condition {
 }
 
 func (h *Host) checkDisk(context.Context) []condition.Condition {
-	free, total, err := mounts.Room(h.settings.storesDir)
+	free, total, err := disk.Room(h.settings.storesDir)
 	if err != nil {
 		step := remedy.RepairDisk(h.place())
 		if errors.Is(err, fs.ErrNotExist) {
@@ -291,7 +291,7 @@ func (h *Host) checkDisk(context.Context) []condition.Condition {
 	switch {
 	case free == 0:
 		return []condition.Condition{h.diskFull()}
-	case mounts.Space{Free: free, Total: total}.Low():
+	case disk.Space{Free: free, Total: total}.Low():
 		text := fmt.Sprintf("%s has only %s free", h.storage(), humanize.Bytes(uint64(free)))
 		return []condition.Condition{{Name: condition.DiskLow, Text: text, Plan: h.makeDiskRoom()}}
 	}

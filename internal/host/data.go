@@ -14,17 +14,16 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/backup/agekeys"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -197,7 +196,7 @@ func (r *replacement) checkOld(ctx context.Context, mayReplace bool) error {
 		return fmt.Errorf("the store %q has lost writes, so its clients may have seen higher revisions: %s", r.entry.Name, remedy)
 	}
 	if users := len(ix.Metadata().Users); ix.Keys() > 0 || users > 0 {
-		return fmt.Errorf("the store %q has %s and %s: %s", r.entry.Name, units.Count(ix.Keys(), "key"), units.Count(users, "user"), remedy)
+		return fmt.Errorf("the store %q has %s and %s: %s", r.entry.Name, human.Count(ix.Keys(), "key"), human.Count(users, "user"), remedy)
 	}
 	return nil
 }
@@ -230,7 +229,7 @@ func (r *replacement) record(request restore.Request, result restore.Result) {
 	r.resp.Leases = result.Leases
 	r.resp.Rows = result.Rows
 	r.resp.Hashkv = result.Hash
-	switch alarms := units.Count(result.Alarms, "alarm"); {
+	switch alarms := human.Count(result.Alarms, "alarm"); {
 	case result.Alarms == 0:
 	case request.AsIs:
 		r.note("The data has %s, so the store may refuse writes: keelson status has the remedy.", alarms)
@@ -295,7 +294,7 @@ func (r *replacement) receive(stream adminpb.StoreData_LoadServer) (_ *os.File, 
 		switch quota := r.resp.Quota; {
 		case err != nil:
 		case quota > 0 && (size-fileSlack)/fileFactor > quota:
-			err = r.errQuota(fmt.Sprintf("the file has more than %s", units.Count(size, "byte")))
+			err = r.errQuota(fmt.Sprintf("the file has more than %s", human.Count(size, "byte")))
 		default:
 			_, err = file.Write(part.Data)
 		}
@@ -304,7 +303,7 @@ func (r *replacement) receive(stream adminpb.StoreData_LoadServer) (_ *os.File, 
 }
 
 func (r *replacement) errQuota(what string) error {
-	return fmt.Errorf(`%s, and the store's quota is %s: raise it with "keelson store set %s --quota SIZE"`, what, units.Count(r.resp.Quota, "byte"), r.entry.Name)
+	return fmt.Errorf(`%s, and the store's quota is %s: raise it with "keelson store set %s --quota SIZE"`, what, human.Count(r.resp.Quota, "byte"), r.entry.Name)
 }
 
 func (r *replacement) load(ctx context.Context, header *adminpb.StoreLoadHeader, f *etcdfile.File) error {
@@ -316,7 +315,7 @@ func (r *replacement) load(ctx context.Context, header *adminpb.StoreLoadHeader,
 		size += int64(len(row.KeyValue))
 	}
 	if r.resp.Quota > 0 && size > r.resp.Quota {
-		return r.errQuota("the keys and their history have " + units.Count(size, "byte"))
+		return r.errQuota("the keys and their history have " + human.Count(size, "byte"))
 	}
 	request := r.loadRequest(ctx, header, f)
 	if header.DryRun {
@@ -346,7 +345,7 @@ func (r *replacement) loadRequest(ctx context.Context, header *adminpb.StoreLoad
 	request.Seen, request.Replaced = r.seen(ctx)
 	request.Seen = max(request.Seen, header.SeenRevision)
 	if request.AsIs && request.Seen > 1 { // the store's clients have cached other data, so even a move must make them list again
-		request.Revision = headroom.First(headroom.Restored, max(request.Seen, f.Meta().Revision), r.hosting.Now())
+		request.Revision = lineage.FirstRevision(lineage.CauseRestored, max(request.Seen, f.Meta().Revision), r.hosting.Now())
 	}
 	return request
 }

@@ -24,7 +24,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
@@ -33,7 +32,7 @@ type recovery struct {
 	*Host
 	request    *adminpb.StoreRecoverRequest
 	identities []age.Identity
-	histories  map[string]catalogbackup.History
+	histories  map[string]catalog.History
 	listing    *catalog.Listing
 	watched    map[string]folderState // by the store's name; nil in a dry run
 	mark       archive.Mark           // at the start of the watch
@@ -82,7 +81,7 @@ func (r *recovery) plan(ctx context.Context) (names []string, err error) {
 	if r.histories, r.listing, err = r.saver.listBackup(ctx); err != nil {
 		return nil, err
 	}
-	maps.DeleteFunc(r.histories, func(name string, h catalogbackup.History) bool {
+	maps.DeleteFunc(r.histories, func(name string, h catalog.History) bool {
 		return isPurged(h, r.listing.Stores[name])
 	})
 	const remedy = `Check the host's backup flags. "keelson store restore --backup-folder" reads a folder that has no entry`
@@ -107,15 +106,15 @@ func (r *recovery) plan(ctx context.Context) (names []string, err error) {
 }
 
 // isPurged reports whether the backup's store was purged. The backup may not have this host's purge yet. e may be nil.
-func isPurged(h catalogbackup.History, e *catalog.Entry) bool {
+func isPurged(h catalog.History, e *catalog.Entry) bool {
 	return h.Present() == "" || !e.Exists() && h.LeadsTo(e)
 }
 
 // lacks reports whether the backup has a store, and the host has none of that name. e may be nil.
-func lacks(h catalogbackup.History, e *catalog.Entry) bool { return !e.Exists() && !isPurged(h, e) }
+func lacks(h catalog.History, e *catalog.Entry) bool { return !e.Exists() && !isPurged(h, e) }
 
 // reread returns a name's history and the catalog as they are now, because the plan may be hours old.
-func (r *recovery) reread(ctx context.Context, name string) (catalogbackup.History, *catalog.Listing, error) {
+func (r *recovery) reread(ctx context.Context, name string) (catalog.History, *catalog.Listing, error) {
 	history, err := r.saver.History(ctx, name)
 	if err != nil {
 		return nil, nil, err
@@ -176,8 +175,8 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 	case err == nil && r.request.DryRun:
 		err = b.carryOut(ctx, restore.Preview)
 	}
-	if errors.Is(doubt, catalogbackup.ErrForked) {
-		b.note("Check the settings: %v.", catalogbackup.ErrForked)
+	if errors.Is(doubt, catalog.ErrForked) {
+		b.note("Check the settings: %v.", catalog.ErrForked)
 	}
 	for _, c := range admin.Conditions(saved) {
 		b.note("%s: %v.", c.Name, c)
@@ -194,9 +193,9 @@ func (r *recovery) store(ctx context.Context, resp *adminpb.StoreRecoverResponse
 func recoveryRemedy(err error) error {
 	advisor := source.Advisor{Reader: source.HostRecovery}
 	switch {
-	case errors.Is(err, catalogbackup.ErrSealed):
+	case errors.Is(err, catalog.ErrSealed):
 		return source.WithRemedy(err, advisor.Remedy(archive.ErrNoIdentity))
-	case errors.Is(err, catalogbackup.ErrForked):
+	case errors.Is(err, catalog.ErrForked):
 		return fmt.Errorf("%w. --accept-loss takes one of them", err)
 	case errors.Is(err, archive.ErrNoBackup):
 		return errors.New("its folder has no continuous backup. " + advisor.Remedy(err))

@@ -17,13 +17,12 @@ import (
 	"filippo.io/age"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -381,7 +380,7 @@ func TestEarlierFoldersInDirectoryBucket(t *testing.T) {
 	if got := foldersOf(t.Context(), place, red); len(got) != 1 || got[red.ID] != fatePurged {
 		t.Errorf("got %v, want %s", got, red.ID)
 	}
-	if all, err := (&catalogbackup.Backup{Place: place}).List(t.Context()); len(all) != 2 {
+	if all, err := (&catalog.Backup{Place: place}).List(t.Context()); len(all) != 2 {
 		t.Errorf("got %v, %v, want two names", all, err)
 	}
 }

@@ -12,12 +12,11 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/host/catalogbackup"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
 
@@ -210,7 +209,7 @@ func (r *backupRestore) warnIfPurged(ctx context.Context) {
 
 // savedFates returns the stores that have had a name, by folder. The result is empty if the backup of the catalog cannot be listed.
 func savedFates(ctx context.Context, place backup.Target, name string) map[string]fate {
-	history, _ := (&catalogbackup.Backup{Place: place}).History(ctx, name)
+	history, _ := (&catalog.Backup{Place: place}).History(ctx, name)
 	fates := map[string]fate{}
 	for id, present := range history.Stores {
 		switch {

@@ -13,16 +13,16 @@ import (
 	"sync"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/reason"
-	"github.com/keelson-io/keelson/internal/base/reminder"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // finding is what a store knew about its troubles when it last ran. Without it an unload or a restart would end a condition whose cause is
@@ -77,7 +77,7 @@ func (f finding) like(other finding) bool {
 type findings struct {
 	path    string
 	logger  *slog.Logger
-	failing reminder.Reminder
+	failing logging.Reminder
 
 	mu      sync.Mutex
 	all     map[string]finding
@@ -172,7 +172,7 @@ func (f *findings) save() {
 }
 
 func (f *findings) write(all map[string]finding) error {
-	if err := syncdir.MkdirAll(filepath.Dir(f.path)); err != nil {
+	if err := disk.MkdirAllSynced(filepath.Dir(f.path)); err != nil {
 		return err
 	}
 	data, err := json.Marshal(all)
@@ -224,7 +224,7 @@ func lasts(c condition.Condition) bool {
 // storeWatch follows the conditions of one loaded store, and keeps its finding up to date.
 type storeWatch struct {
 	host     *Host
-	hosted   *process.HostedStore
+	hosted   *server.HostedStore
 	location string
 	// began and end are the time of the load, and the log's position then.
 	began time.Time
@@ -238,7 +238,7 @@ type storeWatch struct {
 	checked, ended bool
 }
 
-func (h *Host) newStoreWatch(location string, p *process.HostedStore) *storeWatch {
+func (h *Host) newStoreWatch(location string, p *server.HostedStore) *storeWatch {
 	found := h.findings.of(location)
 	return &storeWatch{
 		host: h, hosted: p, location: location, began: time.Now(), end: p.Store().Data.Index().End.Position,

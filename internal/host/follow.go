@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 )
@@ -29,7 +29,7 @@ const (
 
 // follow takes up the changes of the catalog and of the authorities, until ctx ends.
 func (h *Host) follow(ctx context.Context) error {
-	var reasons reminder.Reminder
+	var reasons logging.Reminder
 	warn := func(text string, err error) {
 		if err != nil && ctx.Err() == nil && reasons.Due(err.Error()) {
 			h.logger.Warn(text, "error", err)

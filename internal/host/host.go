@@ -29,19 +29,19 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/keepalive"
 
-	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/drivers/datadir"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/protocol/healpb"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/server/listen"
 )
 
@@ -51,11 +51,11 @@ const catalogConnections = 1
 // Host is one "keelson host".
 type Host struct {
 	settings settings
-	program  process.Host
+	program  server.Host
 	logger   *slog.Logger
 	catalog  catalog.Catalog
 	database *datastore.Pool // nil without --datastore
-	hosting  *process.Hosting
+	hosting  *server.Hosting
 	service  *admin.Service
 	backedUp backedUpMarkers
 	saver    *catalogSaver // nil without backups
@@ -94,7 +94,7 @@ type Host struct {
 }
 
 // Open opens the catalog and binds the sockets. It loads no store. Call Run to serve. The caller must call Close.
-func Open(ctx context.Context, opts config.Options, program process.Host) (*Host, error) {
+func Open(ctx context.Context, opts config.Options, program server.Host) (*Host, error) {
 	h := &Host{
 		settings: settingsOf(opts), program: program, logger: program.Logger, loading: make(chan struct{}, maxLoading),
 		replacing: make(chan struct{}, maxReplacing),
@@ -125,7 +125,7 @@ func (h *Host) open(ctx context.Context, o *config.Options) (err error) {
 		return err
 	}
 	h.findings = openFindings(h.settings.dataDir, h.logger)
-	h.hosting = process.NewHosting(*o, h.program)
+	h.hosting = server.NewHosting(*o, h.program)
 	if err := h.hosting.Check(); err != nil {
 		return err
 	}
@@ -157,7 +157,7 @@ func (h *Host) openCatalog(ctx context.Context, o *config.Options) error {
 		if _, err := os.Stat(datadir.MemberDir(o.DataDir)); err == nil {
 			return fmt.Errorf("%s is the data directory of a single store: give the host another --data-dir, and move that store in with keelson migrate", o.DataDir)
 		}
-		if err := syncdir.MkdirAll(h.settings.storesDir); err != nil {
+		if err := disk.MkdirAllSynced(h.settings.storesDir); err != nil {
 			return fmt.Errorf("make the data directory: %w", err)
 		}
 		var err error
@@ -179,7 +179,7 @@ func (h *Host) openCatalog(ctx context.Context, o *config.Options) error {
 // openSocket binds the admin socket, for this user alone.
 func (h *Host) openSocket(on machine.Machine) (err error) {
 	path := h.settings.adminSocket
-	if err := syncdir.MkdirAll(filepath.Dir(path)); err != nil {
+	if err := disk.MkdirAllSynced(filepath.Dir(path)); err != nil {
 		return fmt.Errorf("--admin-socket: %w", err)
 	}
 	if h.socket, err = listen.Open([]url.URL{{Scheme: "unix", Path: path}}, listen.Options{Private: true, Machine: on}); err != nil {

@@ -20,8 +20,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -73,7 +73,7 @@ func (f *fixture) open(flags ...string) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	return Open(f.t.Context(), opts, process.Host{Logger: slog.New(mined{f: f})})
+	return Open(f.t.Context(), opts, server.Host{Logger: slog.New(mined{f: f})})
 }
 
 func (f *fixture) start(flags ...string) {

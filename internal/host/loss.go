@@ -11,14 +11,14 @@ import (
 	"slices"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -60,7 +60,7 @@ const lastWordTime = 2 * time.Second
 
 // watchForLostWrites compares the unloaded stores with what this host has served whenever the database may have gone back, until ctx ends.
 func (h *Host) watchForLostWrites(ctx context.Context) error {
-	var reasons reminder.Reminder
+	var reasons logging.Reminder
 	for wait.Sleep(ctx, pollInterval) {
 		if err := h.compareAll(ctx); err != nil && ctx.Err() == nil && reasons.Due(err.Error()) {
 			h.logger.Warn("some stores cannot be checked for lost writes; trying again", "error", err)
@@ -125,7 +125,7 @@ func (h *Host) dueForComparison(epoch string) map[string]servedState {
 // compare marks a location that lacks what this host has served, and holds its store.
 func (h *Host) compare(ctx context.Context, location string, m servedState) (err error) {
 	if m.lost == 0 && h.database != nil {
-		m.lost, err = h.hosting.MarkLostWrites(ctx, process.Tenant{Name: m.name, Location: location, Seen: m.seen})
+		m.lost, err = h.hosting.MarkLostWrites(ctx, server.Tenant{Name: m.name, Location: location, Seen: m.seen})
 		if errors.Is(err, fs.ErrNotExist) {
 			// A dump may be on its way in. So only the catalog can tell that the data are gone for good.
 			if e := h.Listing().Stores[m.name]; e != nil && e.WentBack != nil {
@@ -160,11 +160,11 @@ func (h *Host) Raise(ctx context.Context, s *catalog.Entry) (int64, error) {
 	defer stop()
 	revision := int64(0)
 	failed := errors.New("the store has stopped")
-	raise := func(p *process.HostedStore) {
+	raise := func(p *server.HostedStore) {
 		defer stop()
 		data := p.Store().Data
 		kept := data.Index().Rev
-		revision = headroom.First(headroom.Restored, max(kept, seen), h.hosting.Now())
+		revision = lineage.FirstRevision(lineage.CauseRestored, max(kept, seen), h.hosting.Now())
 		_, failed = data.Do(sqllog.WithCaller(running, mvcc.ServerItself), &mvcc.Bump{By: revision - kept}, 0)
 	}
 	if err := h.serve(running, t, events{ready: raise, diverged: func(error) {}, panicked: stop}); err != nil || failed != nil {
@@ -185,7 +185,7 @@ func (h *Host) lostRevision(ctx context.Context, s *catalog.Entry) int64 {
 	if ix, err := h.hosting.Index(ctx, t); err == nil {
 		kept = ix.Rev
 	}
-	revision := max(s.Lost, headroom.First(headroom.Restored, kept, time.Time{}))
+	revision := max(s.Lost, lineage.FirstRevision(lineage.CauseRestored, kept, time.Time{}))
 	t.Location = location
 	if ix, err := h.hosting.Index(ctx, t); err == nil {
 		revision = max(revision, ix.Rev)

@@ -28,15 +28,15 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/node/fair"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server/budget"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 // room is what the open requests of a store may take in these tests.
-const room = 64 * fair.CallBytes
+const room = 64 * budget.CallBytes
 
 // withMemory returns a host that believes that it has so much memory.
 func withMemory(t *testing.T, memory int64) *fixture {
@@ -61,7 +61,7 @@ func TestOpenCallsHaveLimit(t *testing.T) {
 		stream := nt.Must[pb.Watch_WatchClient](t)(watches.Watch(ctx))
 		_ = stream.Send(watchOf(new(pb.WatchCreateRequest))) // Recv reports it
 		_, err := stream.Recv()
-		if want := room / fair.CallBytes; open > want || err != nil && (open < want-2 || status.Code(err) != codes.ResourceExhausted) {
+		if want := room / budget.CallBytes; open > want || err != nil && (open < want-2 || status.Code(err) != codes.ResourceExhausted) {
 			t.Fatalf("after %d streams: %v, want a refusal after %d", open, err, want)
 		} else if err != nil {
 			break
@@ -218,7 +218,7 @@ func TestClientsThatReadHoldNothing(t *testing.T) {
 	_, _ = io.Copy(io.Discard, resp.Body)
 	resp.Body.Close()
 	nt.Must[*pb.WatchResponse](t)(stream.Recv())
-	await.Until(t, "only the open stream to count", func() bool { return f.Stats()["red"].ClientBytes < 2*fair.CallBytes })
+	await.Until(t, "only the open stream to count", func() bool { return f.Stats()["red"].ClientBytes < 2*budget.CallBytes })
 }
 
 func TestUnfinishedHTTPRequestsCount(t *testing.T) {

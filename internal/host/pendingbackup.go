@@ -11,11 +11,11 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/drivers/datadir"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 // Only a loaded store uploads to its continuous backup. If its last upload fails, or the host crashes, an idle store would never catch up.
@@ -65,7 +65,7 @@ func (h *Host) findPendingBackups() (err error) {
 }
 
 // runTrackingBackup runs a store. That ends with a backed-up marker or with a pending backup.
-func (h *Host) runTrackingBackup(ctx context.Context, t process.Tenant, p *process.HostedStore) error {
+func (h *Host) runTrackingBackup(ctx context.Context, t server.Tenant, p *server.HostedStore) error {
 	if h.settings.backup.continuous == 0 {
 		return p.Run(ctx)
 	}
@@ -214,7 +214,7 @@ func openBackedUpMarkers(dataDir, place string) (backedUpMarkers, error) {
 	folders, _ := os.ReadDir(root) // it may be missing
 	for _, f := range folders {
 		if f.Name() != own {
-			if err := errors.Join(os.RemoveAll(filepath.Join(root, f.Name())), syncdir.Sync(root)); err != nil {
+			if err := errors.Join(os.RemoveAll(filepath.Join(root, f.Name())), disk.SyncDirectory(root)); err != nil {
 				return "", err
 			}
 		}
@@ -253,5 +253,5 @@ func (m backedUpMarkers) remove(location string) error {
 	if err := os.Remove(m.file(location)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return syncdir.Sync(string(m))
+	return disk.SyncDirectory(string(m))
 }

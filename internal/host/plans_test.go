@@ -9,9 +9,9 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/health"
+	"github.com/keelson-io/keelson/server/remedy"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
 

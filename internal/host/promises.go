@@ -9,13 +9,13 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/health"
 )
 
 // A question for the promises loads no healthy store, because a thousand loads would disturb the host. The host looks at an idle store's
@@ -136,7 +136,7 @@ func (h *Host) proveIdle(ctx context.Context, e *catalog.Entry, q condition.Ques
 // because that would drop the locks of a load that begins meanwhile.
 func (h *Host) filesUntouched(location string) bool {
 	const closeTime, stopTime = 200 * time.Millisecond, time.Second
-	dir := h.hosting.DataDir(process.Tenant{Location: location})
+	dir := h.hosting.DataDir(server.Tenant{Location: location})
 	c, err := datadir.Dirs{DataDir: dir}.Inspect()
 	if err != nil || !c.Has(datadir.RaftLog) || datadir.MayChange(datadir.Database.In(dir)) != nil {
 		return false
@@ -163,7 +163,7 @@ func (h *Host) proveIdleBackup(ctx context.Context, e *catalog.Entry) condition.
 		if h.settings.backup.continuous != 0 {
 			reached = h.backedUp.revision(e.Location)
 		}
-		result <- h.hosting.AuditBackup(ctx, process.Tenant{Name: e.Name, ID: e.ID, Location: e.Location}, reached)
+		result <- h.hosting.AuditBackup(ctx, server.Tenant{Name: e.Name, ID: e.ID, Location: e.Location}, reached)
 	}()
 	select {
 	case found := <-result:

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/restore"
-	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/datastore"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
-// settings has the flags that a running host reads itself. Those of its stores are in process.Hosting.
+// settings has the flags that a running host reads itself. Those of its stores are in server.Hosting.
 type settings struct {
 	dataDir, storesDir string
 	clientURLs         []string
@@ -45,10 +45,10 @@ func settingsOf(o config.Options) settings {
 	return settings{
 		site:        site,
 		dataDir:     o.DataDir,
-		storesDir:   process.StoresDir(o),
+		storesDir:   server.StoresDir(o),
 		clientURLs:  o.ListenClientURLs.Strings(),
-		adminSocket: process.AdminSocket(o),
-		adminFlag:   process.AdminFlag(o),
+		adminSocket: server.AdminSocket(o),
+		adminFlag:   server.AdminFlag(o),
 		trust:       trustPaths{clientCA: o.ClientTLS.TrustedCAFile, adminCA: o.AdminCAFile, crl: o.ClientTLS.CRLFile, cert: o.ClientTLS.CertFile},
 		backup: backupSettings{
 			enabled:    o.MakesBackups(),

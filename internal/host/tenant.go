@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
 	"github.com/keelson-io/keelson/internal/host/catalog"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/listen"
 )
 
@@ -40,7 +40,7 @@ type tenant struct {
 	// loaded is closed when the next three fields are set, or when the load has failed.
 	loaded chan struct{}
 	server *listen.Server
-	hosted *process.HostedStore
+	hosted *server.HostedStore
 	watch  *storeWatch
 	done   chan struct{}
 	size   atomic.Pointer[sizeSample]
@@ -64,8 +64,8 @@ type failure struct {
 	count int // failures in a row
 }
 
-func tenantOf(s *catalog.Entry) process.Tenant {
-	return process.Tenant{Name: s.Name, ID: s.ID, Location: s.Location, Quota: s.Quota}
+func tenantOf(s *catalog.Entry) server.Tenant {
+	return server.Tenant{Name: s.Name, ID: s.ID, Location: s.Location, Quota: s.Quota}
 }
 
 func (t *tenant) isLoaded() bool {
@@ -121,7 +121,7 @@ func (t *tenant) unloadIfIdle() {
 		t.idle.Reset(signsInterval)
 	default:
 		t.resting = t.resting || !t.stopping
-		t.stop(process.ErrIdle)
+		t.stop(server.ErrIdle)
 		t.unload()
 	}
 }
@@ -149,7 +149,7 @@ func (h *Host) runTenant(ctx context.Context, t *tenant) error {
 		}
 	}()
 	return h.serve(running, served, events{
-		ready: func(p *process.HostedStore) {
+		ready: func(p *server.HostedStore) {
 			t.server = p.Clients()
 			t.hosted = p
 			t.watch = h.newStoreWatch(t.entry.Location, p)
@@ -222,14 +222,14 @@ const stopAfterPanicTime = 10 * time.Second
 // events tells what happens to a store that runs. All fields are required.
 type events struct {
 	// ready is called once the store takes connections.
-	ready    func(*process.HostedStore)
+	ready    func(*server.HostedStore)
 	diverged func(error)
 	// panicked must end the context of serve. Any goroutine of the store may call it.
 	panicked func()
 }
 
 // serve runs a store until ctx ends or the store fails. A panic in one of its goroutines ends only this store, and not the host.
-func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
+func (h *Host) serve(ctx context.Context, t server.Tenant, on events) error {
 	select {
 	case h.loading <- struct{}{}:
 	case <-ctx.Done():
@@ -251,10 +251,10 @@ func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
 			h.logger.Error("a store has panicked, which is a bug of Keelson", "store", t.Name, "error", err, "stack", string(p.Stack))
 		}
 	})
-	opened := make(chan *process.HostedStore, 1)
+	opened := make(chan *server.HostedStore, 1)
 	ended := make(chan error, 1)
 	go func() { ended <- contain.Call(ctx, func() error { return h.loadAndRun(ctx, t, opened) }) }()
-	var p *process.HostedStore
+	var p *server.HostedStore
 	var ready <-chan struct{}
 	var diverged <-chan error
 	for {
@@ -288,7 +288,7 @@ func (h *Host) serve(ctx context.Context, t process.Tenant, on events) error {
 	}
 }
 
-func (h *Host) loadAndRun(ctx context.Context, t process.Tenant, opened chan<- *process.HostedStore) (err error) {
+func (h *Host) loadAndRun(ctx context.Context, t server.Tenant, opened chan<- *server.HostedStore) (err error) {
 	t.Logger = rateLimited(h.logger)
 	if h.database != nil && !t.New {
 		t.Intercept = append(t.Intercept, fence{h, t.Name, t.Location}.intercept)
@@ -305,7 +305,7 @@ func (h *Host) loadAndRun(ctx context.Context, t process.Tenant, opened chan<- *
 
 // disarmIfRoom is called when a store has been loaded, as after each change of its quota. A provider has no certificate of the store, and
 // cannot disarm NOSPACE as a client would.
-func (h *Host) disarmIfRoom(ctx context.Context, name string, p *process.HostedStore) {
+func (h *Host) disarmIfRoom(ctx context.Context, name string, p *server.HostedStore) {
 	disarm := func() (ended bool) {
 		err := contain.Call(ctx, func() (err error) {
 			ended, err = p.Store().DisarmIfRoom(ctx)

@@ -3,8 +3,6 @@ package lineage
 import (
 	"fmt"
 	"slices"
-
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 )
 
 // Verdict says whether a store has the writes that lead to a point.
@@ -201,13 +199,13 @@ func GuessLacks(store, other int64) bool { return other > store }
 
 // GuessRaised reports whether a restore, a recovery or a repair lies between two revisions. The store may have gone back before it
 // was raised, so half of the usual distance counts.
-func GuessRaised(earlier, later int64) bool { return later-earlier >= headroom.Revisions/2 }
+func GuessRaised(earlier, later int64) bool { return later-earlier >= RestoreDistance/2 }
 
 // GuessWaived reports whether a restore knew of a history that had reached a revision. The restore's own revision shows how far the
 // backup reached then. An operator may have chosen one without the usual distance.
 func GuessWaived(reached, restored int64) bool {
-	if restored > headroom.Revisions {
-		restored -= headroom.Revisions
+	if restored > RestoreDistance {
+		restored -= RestoreDistance
 	}
 	return reached <= restored
 }

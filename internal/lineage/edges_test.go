@@ -7,17 +7,16 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 func TestGuessesAtTheirBounds(t *testing.T) {
-	const half = headroom.Revisions / 2
+	const half = RestoreDistance / 2
 	pair := func(a, b bool) string { return fmt.Sprint(a, b) }
 	assert.Equal(t, pair(GuessLacks(5, 5), GuessLacks(5, 6)), "false true")
 	assert.Equal(t, pair(GuessRaised(5, 4+half), GuessRaised(5, 5+half)), "false true")
-	assert.Equal(t, pair(GuessWaived(6, 5+headroom.Revisions), GuessWaived(5, 5+headroom.Revisions)), "false true")
-	assert.Equal(t, pair(GuessWaived(headroom.Revisions+1, headroom.Revisions), GuessWaived(headroom.Revisions, headroom.Revisions)), "false true")
+	assert.Equal(t, pair(GuessWaived(6, 5+RestoreDistance), GuessWaived(5, 5+RestoreDistance)), "false true")
+	assert.Equal(t, pair(GuessWaived(RestoreDistance+1, RestoreDistance), GuessWaived(RestoreDistance, RestoreDistance)), "false true")
 }
 
 func TestWhatVerdictsAndRelationsMean(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup/agekeys"
-	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // Backup has the flags that say where backups are kept, when they are made, and whether a start restores them.

@@ -9,7 +9,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
 )
 
 func newKey(t *testing.T) (secret, public string) {

@@ -14,7 +14,7 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/keelson-io/keelson/internal/base/text"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 // parseFile reads a YAML or JSON file with etcd's keys. Missing keys get etcd's defaults; flags and environment variables are ignored.
@@ -38,7 +38,7 @@ func parseFile(path string) (Options, []Warning, error) {
 
 func readText(path string) ([]byte, error) {
 	data, err := os.ReadFile(path)
-	return []byte(text.Decode(data)), err
+	return []byte(human.DecodeText(data)), err
 }
 
 func (o *Options) parseFile(data []byte) ([]Warning, error) {

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/server/selfmanage"
 	"github.com/keelson-io/keelson/server/settings"
 )
 
@@ -126,7 +126,7 @@ func (f *flags) uint64(p *uint64, name, usage string) {
 }
 
 func (f *flags) duration(p *time.Duration, name, usage string) {
-	f.value(units.Duration(p), name, usage)
+	f.value(human.DurationFlag(p), name, usage)
 }
 
 func (f *flags) member(o *Options) {
@@ -149,12 +149,12 @@ func (f *flags) member(o *Options) {
 
 func (f *flags) limits(o *Options) {
 	f.begin("Limits")
-	f.value(units.Size(&o.QuotaBackendBytes), "quota-backend-bytes",
+	f.value(human.SizeFlag(&o.QuotaBackendBytes), "quota-backend-bytes",
 		"The largest size of the store, in bytes or with a unit, such as 8GiB. Beyond this size, writes are refused, and the NOSPACE alarm is raised. "+
 			"0: 2 GiB. A negative number: no limit.")
 	f.uint(&o.BootstrapDefragThreshold, "bootstrap-defrag-threshold-megabytes", "Defragment the store before serving if that would free at least this many megabytes. 0: never.")
 	f.uint(&o.MaxTxnOps, "max-txn-ops", "The largest number of operations in a transaction.")
-	f.value(units.Size(&o.MaxRequestBytes), "max-request-bytes", "The largest request, in bytes or with a unit, such as 10MiB.")
+	f.value(human.SizeFlag(&o.MaxRequestBytes), "max-request-bytes", "The largest request, in bytes or with a unit, such as 10MiB.")
 	f.value(uint32Value{&o.MaxConcurrentStreams}, "max-concurrent-streams", "The largest number of concurrent streams on a connection.")
 	f.duration(&o.GRPCKeepAliveMinTime, "grpc-keepalive-min-time", "The shortest interval at which a client may send pings.")
 	f.duration(&o.GRPCKeepAliveInterval, "grpc-keepalive-interval", "The interval between two pings to a client. 0: no pings.")
@@ -286,7 +286,7 @@ func (f *flags) ours(o *Options) {
 	f.text(&o.DatastorePasswordFile, "datastore-password-file", "A file with the database's password. It is read for every connection. PGPASSWORD and libpq's passfile work too.")
 	f.uint64(&o.ForceNewClusterBump, "force-new-cluster-bump-revision", "With --force-new-cluster: raise the revision by this much, and compact at "+
 		"the new revision, so that all clients relist. Use 1000000000 for Kubernetes. Without --force-new-cluster it has no effect.")
-	f.value(units.Size(&o.AnswerBudgetBytes), "answer-budget-bytes", "How much memory unsent responses larger than 1 MiB may use in total, in bytes or "+
+	f.value(human.SizeFlag(&o.AnswerBudgetBytes), "answer-budget-bytes", "How much memory unsent responses larger than 1 MiB may use in total, in bytes or "+
 		"with a unit, such as 512MiB. Beyond this limit, further large requests wait. 0: an eighth of Go's memory limit (GOMEMLIMIT), "+
 		"but at least 16 MiB and at most 256 MiB. A negative number: no limit.")
 	f.text(&o.SnapshotDir, "snapshot-dir", "A directory for the temporary file of a snapshot. If empty: the member directory under --data-dir, or TMPDIR with --datastore.")

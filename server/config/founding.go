@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/units"
 )
 
 // Founding says who this member is, and with which others it begins.
@@ -343,7 +343,7 @@ func (d *duration) UnmarshalJSON(data []byte) error {
 	if json.Unmarshal(data, &text) != nil {
 		return json.Unmarshal(data, (*time.Duration)(d))
 	}
-	parsed, err := units.ParseDuration(text)
+	parsed, err := human.ParseDuration(text)
 	if err != nil {
 		return fmt.Errorf("%s must be a duration such as 90s, 12h or 7d", data)
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 // These fuzzers stop before EnsureDefaults and Validate, which look at files and at the network.
@@ -57,7 +57,7 @@ func FuzzFlag(f *testing.F) {
 	f.Fuzz(func(t *testing.T, which uint16, value string) {
 		name := names[int(which)%len(names)]
 		byArgument, byVariable := Default(), Default()
-		argumentErr := units.Parse(newFlags(&byArgument).FlagSet, []string{"--" + name + "=" + value})
+		argumentErr := human.ParseFlags(newFlags(&byArgument).FlagSet, []string{"--" + name + "=" + value})
 		flags := newFlags(&byVariable)
 		_, err := flags.parseEnviron(map[string]string{flags.variables(name)[0]: value})
 		if value != "" && ((err == nil) != (argumentErr == nil) || err == nil && !reflect.DeepEqual(byArgument, byVariable)) {

@@ -14,7 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v2"
 
-	"github.com/keelson-io/keelson/internal/base/spelling"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 // The code below keeps one rule: a setting that protects data takes effect, or the server does not start.
@@ -271,14 +271,14 @@ var qualified = regexp.MustCompile(`^(?:client|server|peer|tls|ssl)+?(?:trusted)
 // meant returns the key about security that name stands for, or "".
 func (c securityCheck) meant(name string) string {
 	letters := strings.NewReplacer("-", "", "_", "")
-	closest, word := spelling.Closest(name, c.keys), letters.Replace(strings.ToLower(name))
+	closest, word := human.DidYouMean(name, c.keys), letters.Replace(strings.ToLower(name))
 	switch m := qualified.FindStringSubmatch(word); {
 	case m == nil || letters.Replace(closest) == word:
 		return cmp.Or(guessedGuard(name), closest)
 	case m[1] == "cafile":
 		return "trusted-ca-file"
 	default:
-		return spelling.Closest(m[1], c.keys)
+		return human.DidYouMean(m[1], c.keys)
 	}
 }
 

@@ -15,8 +15,7 @@ import (
 
 	"go.yaml.in/yaml/v4"
 
-	"github.com/keelson-io/keelson/internal/base/spelling"
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 // Unrecognized describes a variable that seems meant for Keelson, but belongs to no flag.
@@ -79,7 +78,7 @@ func meantBy(variable string, names []string) string {
 	}
 	switch m := namesCA.FindStringSubmatch(variable); {
 	case m == nil:
-		return spelling.Closest(strings.ReplaceAll(rest, "_CRT_", "_CERT_"), names) // CRT is as close to CRL
+		return human.DidYouMean(strings.ReplaceAll(rest, "_CRT_", "_CERT_"), names) // CRT is as close to CRL
 	case m[1] != "":
 		return "peer-trusted-ca-file"
 	}
@@ -278,7 +277,7 @@ func (doc document) sizesToBytes() error {
 		if json.Unmarshal(doc[key], &text) != nil || text == nil {
 			continue
 		}
-		n, err := units.ParseSize(*text)
+		n, err := human.ParseSize(*text)
 		if err != nil {
 			return fmt.Errorf("%s: %w", key, err)
 		}

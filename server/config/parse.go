@@ -13,9 +13,8 @@ import (
 
 	"go.etcd.io/etcd/api/v3/version"
 
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/spelling"
-	"github.com/keelson-io/keelson/internal/base/units"
 )
 
 var (
@@ -105,7 +104,7 @@ func parse(in Input) (Options, []Warning, error) {
 	o := Default()
 	before := o
 	f := newFlags(&o)
-	if err := units.Parse(f.FlagSet, in.Args); err != nil {
+	if err := human.ParseFlags(f.FlagSet, in.Args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
 			return o, nil, ErrHelp
 		}
@@ -228,7 +227,7 @@ func ofEtcd(name string) bool { return strings.HasPrefix(strings.ToUpper(name), 
 
 func ofKeelson(name string) bool {
 	prefix, _, found := strings.Cut(name, "_")
-	return found && spelling.Closest(prefix, []string{ownPrefix}) != ""
+	return found && human.DidYouMean(prefix, []string{ownPrefix}) != ""
 }
 
 // parseEnviron sets flags from environment variables. As in etcd, a flag beside its variable is an error, even if the variable is empty.
@@ -274,7 +273,7 @@ func (f *flags) parseEnviron(env map[string]string) ([]Warning, error) {
 
 // set sets a flag. An error also describes the expected format.
 func (f *flags) set(name, value string) error {
-	return units.Explain(f.FlagSet, name, f.Set(name, value))
+	return human.ExplainFlagError(f.FlagSet, name, f.Set(name, value))
 }
 
 // ignored returns a warning for each flag and variable that is ignored because of the configuration file.

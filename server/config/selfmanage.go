@@ -15,8 +15,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/server/selfmanage"
 )
 
 // The code below has the options of --peers. Parse clears the URLs that were not given, and EnsureDefaults derives them. Afterwards

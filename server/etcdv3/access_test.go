@@ -6,7 +6,6 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
-	"github.com/keelson-io/keelson/internal/node/locks"
 	service "github.com/keelson-io/keelson/server/history"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
@@ -15,7 +14,7 @@ func TestEveryMethodHasARule(t *testing.T) {
 	g := New(Options{Store: emptyStore(t), MaxRequestBytes: 1}).Register()
 	healthpb.RegisterHealthServer(g, health.NewServer())
 	historypb.RegisterHistoryServer(g, service.New(service.Options{}))
-	waiting, err := locks.Register(g, nil, nil)
+	waiting, err := RegisterLocks(g, nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

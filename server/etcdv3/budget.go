@@ -12,8 +12,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/node/budget"
-	"github.com/keelson-io/keelson/internal/node/fair"
+	"github.com/keelson-io/keelson/server/budget"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -68,7 +67,7 @@ func (s *Server) claimFor(ctx context.Context, req any) claim {
 		return claim{}
 	}
 	size := e.of(req)
-	if s.opts.Share != nil && size > fair.CallBytes && (size <= largeAnswer || keysRead(req) <= fewKeys) {
+	if s.opts.Share != nil && size > budget.CallBytes && (size <= largeAnswer || keysRead(req) <= fewKeys) {
 		return claim{unasked: size}
 	}
 	return s.claimSize(ctx, e, size)
@@ -208,10 +207,10 @@ func (s *Server) hold(ctx context.Context, c claim, resp any) (any, error) {
 // countsUnasked reports whether an answer that has asked for no room is counted too, so that a client that does not read it is cut off.
 func (s *Server) countsUnasked(resp any) bool {
 	if m, ok := resp.(*encoded); ok {
-		return m.size > largeAnswer || s.opts.Share != nil && m.size > fair.CallBytes
+		return m.size > largeAnswer || s.opts.Share != nil && m.size > budget.CallBytes
 	}
 	m, ok := resp.(proto.Message)
-	return ok && s.opts.Share != nil && proto.Size(m) > fair.CallBytes
+	return ok && s.opts.Share != nil && proto.Size(m) > budget.CallBytes
 }
 
 // sendUncompressed turns off the compression of a call's answers, because the budget cannot follow a compressed copy.

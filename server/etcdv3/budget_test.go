@@ -22,7 +22,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/node/budget"
+	"github.com/keelson-io/keelson/server/budget"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )

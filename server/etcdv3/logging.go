@@ -14,7 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -282,7 +282,7 @@ func clipped(text string) string {
 const refusalsPerMinute = 20
 
 // refusalLog limits the warnings that any client can cause. The next line after a pause says how many were left out.
-type refusalLog struct{ limit reminder.Limit }
+type refusalLog struct{ limit logging.RateLimit }
 
 func (l *refusalLog) warn(ctx context.Context, logger *slog.Logger, message string, fields ...any) {
 	leftOut, ok := l.limit.Admit(time.Now(), refusalsPerMinute, time.Minute)

@@ -11,9 +11,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/base/mounts"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/quota"
+	"github.com/keelson-io/keelson/server/quota"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -35,7 +35,7 @@ func (s *Server) checkQuota(ctx context.Context, request any) error {
 	if need == 0 {
 		return nil // the request frees space, or only reads
 	}
-	if s.opts.Failure != nil && errors.Is(s.opts.Failure(), mounts.ErrReserve) && !announcesCompaction(request) {
+	if s.opts.Failure != nil && errors.Is(s.opts.Failure(), disk.ErrReserve) && !announcesCompaction(request) {
 		return grpcError(mvcc.ErrNoSpace)
 	}
 	limit := s.opts.QuotaBackendBytes

@@ -21,17 +21,16 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/node/budget"
-	"github.com/keelson-io/keelson/internal/node/fair"
-	"github.com/keelson-io/keelson/internal/node/quota"
-	"github.com/keelson-io/keelson/internal/node/token"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
-	"github.com/keelson-io/keelson/internal/status/usage"
+	"github.com/keelson-io/keelson/server/budget"
 	"github.com/keelson-io/keelson/server/membership"
+	"github.com/keelson-io/keelson/server/quota"
 	"github.com/keelson-io/keelson/server/settings"
+	"github.com/keelson-io/keelson/server/token"
+	"github.com/keelson-io/keelson/server/usage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/lessor"
 	"github.com/keelson-io/keelson/watch"
@@ -153,7 +152,7 @@ type Shared struct {
 	HashingSlots, SnapshotSlots chan struct{}
 	// Share is set if the store is one of many whose clients do not trust each other. It is the store's part of the processor and of
 	// the memory. See share.go for all that it limits.
-	Share *fair.Share
+	Share *budget.Share
 }
 
 // Observer is notified when a call starts and ends.

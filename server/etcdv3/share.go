@@ -14,8 +14,8 @@ import (
 	"google.golang.org/grpc/tap"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/node/fair"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
+	"github.com/keelson-io/keelson/server/budget"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -146,7 +146,7 @@ func (s *Server) scanCost(req any) (cost time.Duration) {
 
 // unwritten counts the large messages of one stream that gRPC has queued, and not yet written.
 type unwritten struct {
-	share *fair.Share
+	share *budget.Share
 
 	mu     sync.Mutex
 	bytes  int64
@@ -155,7 +155,7 @@ type unwritten struct {
 
 // follow counts a message until gRPC frees its last piece. A nil *unwritten does nothing.
 func (u *unwritten) follow(m *encoded) {
-	if u == nil || m.size <= fair.CallBytes {
+	if u == nil || m.size <= budget.CallBytes {
 		return
 	}
 	last := &m.pieces[len(m.pieces)-1]

@@ -14,15 +14,15 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/node/fair"
+	"github.com/keelson-io/keelson/internal/etcdfile"
+	"github.com/keelson-io/keelson/server/budget"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // A store with logins of many users has one place in the line for hashing.
 func TestStoresTakeTurnsAtHashing(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
-		o := Options{HashingSlots: make(chan struct{}, 1), Share: new(fair.Governor).NewShare(1 << 30)}
+		o := Options{HashingSlots: make(chan struct{}, 1), Share: new(budget.Governor).NewShare(1 << 30)}
 		flood, quiet := New(o), New(o)
 		var order []*Server
 		release := make(chan struct{})
@@ -43,7 +43,7 @@ func TestCostlyHashIsNotChecked(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := New(Options{Share: new(fair.Governor).NewShare(1 << 30)}).passwords
+	p := New(Options{Share: new(budget.Governor).NewShare(1 << 30)}).passwords
 	if right, err := p.matches(t.Context(), "u", "secret", hash); !right {
 		t.Errorf("a cheap hash was refused: %v", err)
 	}
@@ -56,7 +56,7 @@ func TestCostlyHashIsNotChecked(t *testing.T) {
 func TestSlowSnapshotReadersHoldNoSharedSlot(t *testing.T) {
 	path, _ := database(t)
 	simtime.Test(t, func(t *testing.T) {
-		o := Options{Snapshots: neverSending{snapshots{path: path}}, SnapshotSlots: make(chan struct{}, 1), Share: new(fair.Governor).NewShare(1 << 30), Logger: slog.New(slog.DiscardHandler)}
+		o := Options{Snapshots: neverSending{snapshots{path: path}}, SnapshotSlots: make(chan struct{}, 1), Share: new(budget.Governor).NewShare(1 << 30), Logger: slog.New(slog.DiscardHandler)}
 		slow, other := &maintenanceServer{Server: New(o)}, &maintenanceServer{Server: New(o)}
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -9,8 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/node/origin"
-	"github.com/keelson-io/keelson/internal/status/usage"
+	"github.com/keelson-io/keelson/server/usage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/watch"
@@ -39,7 +38,7 @@ func (s *Server) identify(ctx context.Context, method string) (context.Context, 
 	if s.opts.Usage == nil || s.opts.ForMembers || strings.HasPrefix(method, usageService) {
 		return ctx, counted{}
 	}
-	from, ok := origin.Of(ctx)
+	from, ok := usage.OriginOf(ctx)
 	if !ok {
 		return ctx, counted{}
 	}

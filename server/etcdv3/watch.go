@@ -16,7 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/reason"
-	"github.com/keelson-io/keelson/internal/node/token"
+	"github.com/keelson-io/keelson/server/token"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/watch"
 )

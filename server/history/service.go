@@ -21,10 +21,10 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/walltime"
-	"github.com/keelson-io/keelson/internal/damage"
-	"github.com/keelson-io/keelson/internal/kube/keyspace"
+	"github.com/keelson-io/keelson/internal/kube"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -158,7 +158,7 @@ func (s *Service) changes(r *historypb.ChangesRequest, stream historypb.History_
 	w.Newest, w.Limit, w.KeysOnly = r.GetNewestFirst(), max(r.GetLimit(), 0), r.GetKeysOnly()
 	w.Fold = int(r.GetFold())
 	if prefix, namespace := string(r.GetNamespacePrefix()), string(r.GetNamespace()); namespace != "" {
-		w.Only = func(key string) bool { return keyspace.InNamespace(prefix, key, namespace) }
+		w.Only = func(key string) bool { return kube.InNamespace(prefix, key, namespace) }
 	}
 	since, _, err := s.moment(ctx, e, r.GetSince())
 	if err != nil && !errors.Is(err, sqllog.ErrNotKept) { // ErrNotKept: Since is before the first entry, so send the whole log

@@ -31,7 +31,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/version"
 
-	"github.com/keelson-io/keelson/internal/node/budget"
+	"github.com/keelson-io/keelson/server/budget"
 )
 
 // Health provides the state for the health endpoints.

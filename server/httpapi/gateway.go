@@ -31,8 +31,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/node/budget"
-	"github.com/keelson-io/keelson/internal/node/origin"
+	"github.com/keelson-io/keelson/server/budget"
+	"github.com/keelson-io/keelson/server/usage"
 )
 
 // Gateway serves the JSON form of the API: it turns POST /v3/kv/put and the like into RPCs.
@@ -63,7 +63,7 @@ func NewGateway(maxRequestBytes, maxElements int, dial func(context.Context) (ne
 			MarshalOptions:   protojson.MarshalOptions{UseProtoNames: true},
 			UnmarshalOptions: protojson.UnmarshalOptions{DiscardUnknown: true},
 		}},
-	}), runtime.WithMetadata(origin.Metadata))
+	}), runtime.WithMetadata(usage.OriginMetadata))
 	for _, register := range []func(context.Context, *runtime.ServeMux, *grpc.ClientConn) error{
 		gw.RegisterKVHandler, gw.RegisterWatchHandler, gw.RegisterLeaseHandler,
 		gw.RegisterClusterHandler, gw.RegisterMaintenanceHandler, gw.RegisterAuthHandler,

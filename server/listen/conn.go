@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/keelson-io/keelson/internal/node/fair"
+	"github.com/keelson-io/keelson/server/budget"
 	"github.com/keelson-io/keelson/server/listen/internal/h2"
 )
 
@@ -25,7 +25,7 @@ type conn struct {
 	release  func()
 	// life ends when a Route hangs up, or the connection is closed. It is nil without a Route.
 	life  context.Context
-	meter *fair.Meter // nil without ServerOptions.Share
+	meter *budget.Meter // nil without ServerOptions.Share
 }
 
 func (c *conn) Read(p []byte) (int, error) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
@@ -92,7 +92,7 @@ func TestRejectedConnections(t *testing.T) {
 }
 
 func TestRejectionsAreBounded(t *testing.T) {
-	var r reminder.Limit
+	var r logging.RateLimit
 	now := time.Now()
 	lines := 0
 	for range 1000 {

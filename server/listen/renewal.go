@@ -13,8 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
-	"github.com/keelson-io/keelson/internal/base/reminder"
 )
 
 // tlsFiles holds the files of a TLSOptions, indexed by the constants below. Unconfigured files are nil.
@@ -49,7 +49,7 @@ type reloader struct {
 	used      tlsFiles // the files that config was built from
 	stamps    []stamp  // the state of the files at the last read
 	loadError error    // why some of those files are not in use
-	reminder  reminder.Reminder
+	reminder  logging.Reminder
 }
 
 // newReloader loads the initial configuration.

@@ -19,9 +19,9 @@ import (
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/fair"
+	"github.com/keelson-io/keelson/server/budget"
 	"github.com/keelson-io/keelson/server/listen/internal/h2"
 )
 
@@ -36,7 +36,7 @@ type ServerOptions struct {
 	// Route, if set, chooses another Server for each TLS connection. GRPC and HTTP must then be nil.
 	Route Route
 	// Share is charged with the connections that a Route sends to this Server. Optional.
-	Share *fair.Share
+	Share *budget.Share
 	// Name identifies the endpoint in log lines: "client", "peer" or "metrics".
 	Name string
 	// HandshakeTimeout bounds a TLS handshake; 0 means 10 s.
@@ -72,7 +72,7 @@ type Server struct {
 
 	unrouted *unroutedConns // nil without ServerOptions.Route
 
-	rejected reminder.Limit
+	rejected logging.RateLimit
 }
 
 // reservedFiles is the number of file descriptors reserved for files and peers, as in etcd.

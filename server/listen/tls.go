@@ -20,9 +20,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/walltime"
 )
 
@@ -346,7 +346,7 @@ func SelfSigned(dir string, urls []url.URL, years uint) (KeyPair, error) {
 	if found, err := tls.LoadX509KeyPair(pair.CertFile, pair.KeyFile); err == nil && time.Now().Before(found.Leaf.NotAfter) {
 		return pair, nil
 	}
-	if err := syncdir.MkdirAll(dir); err != nil {
+	if err := disk.MkdirAllSynced(dir); err != nil {
 		return KeyPair{}, err
 	}
 	cert, key, err := selfSigned(urls, years, time.Now())

@@ -14,8 +14,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 
-	"github.com/keelson-io/keelson/internal/damage"
-	"github.com/keelson-io/keelson/internal/node/budget"
+	"github.com/keelson-io/keelson/drivers/damage"
+	"github.com/keelson-io/keelson/server/budget"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/watch"

@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/release"
-	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/server/peer/peerpb"
 )
 
@@ -51,7 +51,7 @@ type GuardOptions struct {
 // the Guard's interceptors.
 type Guard struct {
 	o       GuardOptions
-	damaged reminder.Reminder
+	damaged logging.Reminder
 }
 
 // NewGuard returns a Guard. It holds no resources.

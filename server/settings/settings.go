@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 // Store configures a store.
@@ -200,7 +200,7 @@ func (s *Store) AutoCompaction() (Compaction, error) {
 		if whole && n <= math.MaxInt64/int64(time.Hour) {
 			return Compaction{Period: time.Duration(n) * time.Hour}, nil
 		}
-		period, err := units.ParseDuration(s.AutoCompactionRetention)
+		period, err := human.ParseDuration(s.AutoCompactionRetention)
 		if err != nil {
 			return Compaction{}, fmt.Errorf("error parsing CompactionRetention: %w", err)
 		}

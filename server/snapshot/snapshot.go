@@ -22,10 +22,9 @@ import (
 	"github.com/cespare/xxhash/v2"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/etcdfile"
-	"github.com/keelson-io/keelson/internal/base/mounts"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -118,7 +117,7 @@ func (m *Maker) makeUnlinked(ctx context.Context) (f file, err error) {
 const notRemoved = "a snapshot's file could not be removed"
 
 func (m *Maker) workDir() (string, error) {
-	if err := syncdir.MkdirAll(m.o.Dir); err != nil {
+	if err := disk.MkdirAllSynced(m.o.Dir); err != nil {
 		return "", err
 	}
 	return os.MkdirTemp(m.o.Dir, prefix)
@@ -164,7 +163,7 @@ func (f *file) check(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("snapshot: %w", err)
 	case sum.n != f.sum.n || sum.Sum64() != f.sum.Sum64() || meta.Revision != f.state.Rev:
-		return fmt.Errorf("%w: %s up to revision %d instead of %d up to %d, or different ones", ErrAltered, units.Count(sum.n, "row"), meta.Revision, f.sum.n, f.state.Rev)
+		return fmt.Errorf("%w: %s up to revision %d instead of %d up to %d, or different ones", ErrAltered, human.Count(sum.n, "row"), meta.Revision, f.sum.n, f.state.Rev)
 	}
 	return nil
 }
@@ -348,7 +347,7 @@ func (m *Maker) unnamedFile(size, rest int64) (*os.File, error) {
 		return nil, err
 	}
 	defer m.remove(dir)
-	left := mounts.SpaceOf(dir)
+	left := disk.SpaceOf(dir)
 	if left.Free -= rest; left.Free < 0 || left.InReserve(size) {
 		return nil, &os.PathError{Op: "write", Path: m.o.Dir, Err: syscall.ENOSPC}
 	}

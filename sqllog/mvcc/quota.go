@@ -21,7 +21,7 @@ import (
 //   - The use of a scope is the number of its live keys, and the total length of these keys and their values. The tree of keys has
 //     these sums. So a quota has no state beyond its limits, and setting one visits no key.
 //   - A request is refused if it raises the use of a scope, and leaves that use above the limit. A transaction is judged by the net
-//     effect of its chosen branches. Every quota that covers a key applies. internal/kube/exempt has the only exceptions.
+//     effect of its chosen branches. Every quota that covers a key applies. internal/kube has the only exceptions.
 //   - The check precedes the request's first change. So a refusal has no effect, and never restarts the batch.
 //   - A quota changes neither a revision nor a hash.
 //   - A barrier follows a KindQuota entry, which is thus never the last entry of a log. That is part of the stored format.

@@ -8,7 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/kube/exempt"
+	"github.com/keelson-io/keelson/internal/kube"
 )
 
 // write is a put or a delete of a request. One of its fields is set.
@@ -112,13 +112,13 @@ type netPut struct {
 	adds use
 	// alone is set if the request has no other write.
 	alone     bool
-	exemption *exempt.Put // see netPut.exempt
+	exemption *kube.QuotaPut // see netPut.exempt
 }
 
 // exempt returns a put that is alone, as package exempt sees it. All scopes share the result, so that the value is opened once.
-func (p *netPut) exempt() *exempt.Put {
+func (p *netPut) exempt() *kube.QuotaPut {
 	if p.exemption == nil {
-		p.exemption = &exempt.Put{Key: p.key, Value: p.value, Adds: exempt.Use{Keys: p.adds.keys, Bytes: p.adds.bytes}}
+		p.exemption = &kube.QuotaPut{Key: p.key, Value: p.value, Adds: kube.QuotaUse{Keys: p.adds.keys, Bytes: p.adds.bytes}}
 	}
 	return p.exemption
 }
@@ -213,10 +213,10 @@ func (ev *evaluator) judge(g growth, deleted []Range) error {
 }
 
 // exceededBy describes a scope that would exceed its limits to package exempt.
-func (g growth) exceededBy(excess use, ix *Index) exempt.Scope {
-	return exempt.Scope{
-		Name: g.scope.name, QuotaPrefix: g.quota.Prefix, MaxBytes: g.quota.limit().bytes, Excess: exempt.Use{Keys: excess.keys, Bytes: excess.bytes},
-		AtMost: func(prefix string, most exempt.Use) bool {
+func (g growth) exceededBy(excess use, ix *Index) kube.QuotaScope {
+	return kube.QuotaScope{
+		Name: g.scope.name, QuotaPrefix: g.quota.Prefix, MaxBytes: g.quota.limit().bytes, Excess: kube.QuotaUse{Keys: excess.keys, Bytes: excess.bytes},
+		AtMost: func(prefix string, most kube.QuotaUse) bool {
 			return ix.keys.atMost(scope{name: prefix}, use{most.Keys, most.Bytes})
 		},
 	}

@@ -26,7 +26,7 @@ const (
 	Owner Phase = 4
 )
 
-// Standby is the record of a store that copies another one. internal/move/standby/DESIGN.md has its rules. Only a Mirror changes it.
+// Standby is the record of a store that copies another one. internal/standby/DESIGN.md has its rules. Only a Mirror changes it.
 //
 // A KindStandby entry holds the record, so versions without standbys refuse the log. A barrier holds the record of an Owner, so those
 // versions can open the store again once the earlier records are scrubbed.

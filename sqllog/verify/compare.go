@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -40,7 +40,7 @@ func (w *walk) compare() {
 		}
 	}
 	if found != w.index.Keys() {
-		w.report("I6", 0, "the index counts %s, but has %d", units.Count(w.index.Keys(), "key"), found)
+		w.report("I6", 0, "the index counts %s, but has %d", human.Count(w.index.Keys(), "key"), found)
 	}
 	w.compareLeases()
 	w.compareAuth()
@@ -57,7 +57,7 @@ func (w *walk) compareLeases() {
 	}
 	for l := range w.index.Leases() {
 		if l.KeyCount() != attached[l.ID] {
-			w.report("I8", 0, "lease %x lists %s, but %s attached to it", l.ID, units.Count(l.KeyCount(), "key"), units.Agree(attached[l.ID], "is", "are"))
+			w.report("I8", 0, "lease %x lists %s, but %s attached to it", l.ID, human.Count(l.KeyCount(), "key"), human.Agree(attached[l.ID], "is", "are"))
 		}
 		for key := range l.Keys() {
 			if w.keys[key].Lease != l.ID {
@@ -101,7 +101,7 @@ func (w *walk) compareAuth() {
 		indexed++
 	}
 	if n := len(w.users) + len(w.roles); n != indexed {
-		w.report("I11", 0, "the index has %s, but the log has %d", units.Agree(indexed, "user or role", "users and roles"), n)
+		w.report("I11", 0, "the index has %s, but the log has %d", human.Agree(indexed, "user or role", "users and roles"), n)
 	}
 	for _, name := range slices.Sorted(maps.Keys(w.users)) {
 		u := w.users[name]
@@ -180,7 +180,7 @@ func (w *walk) compareMembers() {
 		}
 	}
 	if len(w.members) > 0 && voters == 0 {
-		w.report("I12", 0, "the cluster has %s, and no voter", units.Count(len(w.members), "member"))
+		w.report("I12", 0, "the cluster has %s, and no voter", human.Count(len(w.members), "member"))
 	}
 	for _, id := range slices.Sorted(maps.Keys(w.removed)) {
 		if !w.index.Removed(id) {

@@ -31,7 +31,7 @@ import (
 	"fmt"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -300,7 +300,7 @@ func (w *walk) change(e *drivers.Entry, c *mvcc.Event) {
 		return
 	}
 	if !e.Damaged && len(e.Value) != int(c.Size) {
-		w.report("I7", c.Position, "the value of key %q has %s, but its entry says %d", c.Key, units.Count(len(e.Value), "byte"), c.Size)
+		w.report("I7", c.Position, "the value of key %q has %s, but its entry says %d", c.Key, human.Count(len(e.Value), "byte"), c.Size)
 	}
 	w.generation(c)
 	w.keys[c.Key] = c.Version

@@ -29,8 +29,8 @@ func TestDestinationIsAValue(t *testing.T) {
 		}},
 		{regexp.MustCompile(`\.BackupS3\.[A-Z]\w*\b`), "reads the loose options", []string{
 			"server/config",
-			"internal/cli/resolve/backup.go", // the flags of the commands
-			"internal/host/settings.go",      // the stored name of the receipts
+			"cmd/cli/resolve/backup.go", // the flags of the commands
+			"internal/host/settings.go", // the stored name of the receipts
 		}},
 	} {
 		eachFile(t, func(file, text string) {

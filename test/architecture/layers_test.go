@@ -24,27 +24,27 @@ const (
 // layers lists the folders of each layer. A feature has packages in several layers, so the longest folder counts.
 // The two folders of embed in the lowest layer have only types and defaults. They cannot move, because their import paths are released.
 var layers = [][]string{
-	helperLayer: {"internal/base", "internal/kube", "internal/protocol", "internal/testing", "internal/backup/agekeys", "embed/kine/tls", "embed/kine/drivers"},
+	helperLayer: {"internal/base", "internal/kube", "internal/protocol", "internal/testing", "internal/base/agekeys", "embed/kine/tls", "embed/kine/drivers"},
 	storageLayer: {
-		"drivers", "etcdfile", "backup", "internal/backup/destination", "internal/backup/standing", "internal/damage", "internal/lineage",
-		"internal/node/datadir", "internal/node/datastore/pgclient",
+		"drivers", "etcdfile", "backup", "internal/destination", "internal/backup/standing", "drivers/damage", "internal/lineage",
+		"drivers/datadir", "drivers/postgres/pgclient",
 	},
 	engineLayer: {"sqllog", "watch", "compact"},
 	serviceLayer: {
-		"server/", "internal/etcdclient", "internal/status", "internal/node/fair", "internal/move/cutover",
-		"internal/node/budget", "internal/node/datastore", "internal/node/locks", "internal/node/origin", "internal/node/quota",
-		"internal/node/start", "internal/node/token", "internal/node/tracing",
-		"internal/cluster/equals/loss", "internal/cluster/oldcopy", "internal/cluster/pki", "internal/cluster/selfmanage",
-		"internal/cluster/sharedsettings", "internal/cluster/trust",
+		"server/", "internal/etcdclient", "internal/status", "server/budget", "internal/standby/cutover",
+		"server/budget", "server/datastore", "server/etcdv3", "server/usage", "server/quota",
+		"server/start", "server/token", "server/tracing",
+		"internal/cluster/equals/loss", "internal/cluster/oldcopy", "internal/cluster/pki", "server/selfmanage",
+		"server/config", "internal/cluster/trust",
 	},
 	pastLayer: {"internal/backup", "internal/damage/heal", "internal/damage/repair"},
 	serverLayer: {
-		"internal/node", "internal/cluster", "internal/host", "internal/move/standby",
-		"internal/backup/backups", "internal/backup/timemachine", "internal/damage/healing", "internal/lineage/raise",
+		"internal/node", "internal/cluster", "internal/host", "internal/standby",
+		"internal/backup/backups", "cmd/cli/datacmd", "internal/damage/heal", "server/store",
 	},
 	frontLayer:   {"internal/move/kine"},
 	toolLayer:    {"migrate", "embed", "embed/kine/drivers/sqlite"},
-	commandLayer: {"internal/cli"},
+	commandLayer: {"cmd/cli"},
 	programLayer: {"cmd"},
 }
 

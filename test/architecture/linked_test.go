@@ -15,7 +15,7 @@ import (
 func TestEmbedDependencies(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", module+"embed/...").Output()
 	packages := strings.Fields(string(out))
-	if err != nil || !slices.Contains(packages, module+"internal/node/store") {
+	if err != nil || !slices.Contains(packages, module+"server/store") {
 		t.Fatalf("go list returned %d packages, error %v; want a list with package store", len(packages), err)
 	}
 	for _, name := range []string{"github.com/go-sql-driver/mysql", module + "migrate"} {
@@ -27,9 +27,9 @@ func TestEmbedDependencies(t *testing.T) {
 
 // The code that works on stopped stores must not need a server.
 func TestOfflineDependencies(t *testing.T) {
-	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"internal/move/kine/takeover").Output()
+	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"internal/kine/takeover").Output()
 	packages := strings.Fields(string(out))
-	if err != nil || !slices.Contains(packages, module+"internal/node/datastore") {
+	if err != nil || !slices.Contains(packages, module+"server/datastore") {
 		t.Fatalf("go list returned %d packages, error %v; want a list with package datastore", len(packages), err)
 	}
 	for _, name := range packages {
@@ -41,7 +41,7 @@ func TestOfflineDependencies(t *testing.T) {
 
 // The process attaches the features to a store. The store must not link one, not even through another package.
 func TestStoreKnowsNoFeature(t *testing.T) {
-	const store = "internal/node/store"
+	const store = "server/store"
 	out, err := exec.Command("go", "list", "-deps", module+store).Output()
 	packages := strings.Fields(string(out))
 	if err != nil || !slices.Contains(packages, module+"sqllog") {
@@ -50,7 +50,7 @@ func TestStoreKnowsNoFeature(t *testing.T) {
 	features := []string{"backup", "internal/backup", "internal/cluster/pki", "internal/cluster/trust", "internal/damage/heal", "internal/etcdclient", "internal/move"}
 	for _, name := range packages {
 		pkg, own := strings.CutPrefix(name, module)
-		isFeature := within(pkg, features) || layerOf(pkg) >= pastLayer && pkg != store && pkg != "internal/lineage/raise"
+		isFeature := within(pkg, features) || layerOf(pkg) >= pastLayer && pkg != store && pkg != "server/store"
 		if own && isFeature {
 			t.Errorf("the store links %s: let the process pass in a store.Attachment", pkg)
 		}

@@ -11,10 +11,10 @@ func TestFilesGetTheirOwner(t *testing.T) {
 	writers := regexp.MustCompile(`^(backup|drivers|internal/(backup|base/(disk|syncdir)|cluster|damage|lineage|move/kine|node/data(dir|store)))/`)
 	direct := regexp.MustCompile(`\bos\.(Mkdir\(|MkdirAll\(|WriteFile\(|Create\(|(Create|Mkdir)Temp\([^"]|OpenFile\(.*O_CREATE)|\b(os|syscall|unix)\.[FL]?[cC]hown`)
 	excused := map[string]string{
-		"backup/target.go":                                     "a temporary file",
-		"internal/base/syncdir/mkdir.go":                      "MkdirAll only reports a path that is no directory",
-		"internal/backup/source/state.go":                      "a temporary directory",
-		"internal/backup/source/snapshotfile/snapshotfile.go": "a temporary file",
+		"internal/backup/target.go":              "a temporary file",
+		"internal/base/disk/mkdir.go":            "MkdirAll only reports a path that is no directory",
+		"internal/backup/source/state.go":        "a temporary directory",
+		"internal/backup/source/snapshotfile.go": "a temporary file",
 	}
 	eachFile(t, func(path, text string) {
 		if !writers.MatchString(path) || strings.HasSuffix(path, "_test.go") || excused[path] != "" {

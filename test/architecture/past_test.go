@@ -17,7 +17,7 @@ func TestPastIsSilent(t *testing.T) {
 		}
 		seen++
 		if found := forbidden.FindString(text); found != "" {
-			t.Errorf("%s has %s, which belongs in internal/cli", file, found)
+			t.Errorf("%s has %s, which belongs in cmd/cli", file, found)
 		}
 	}, ".go")
 	if seen == 0 {

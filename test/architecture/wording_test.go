@@ -39,16 +39,16 @@ func eachFile(t *testing.T, f func(path, text string), endings ...string) {
 // No code searches the text of an error or a condition. It asks errors.Is, the gRPC code, or package reason.
 func TestNoDecisionByWording(t *testing.T) {
 	excused := map[string]string{
-		"internal/base/reason/reason.go":          "the words of etcd and of the system",
-		"internal/damage/repair/plan.go":          "takes the first sentence, whatever its words",
-		"internal/move/kine/kineserver/flags.go":  "hides a URL, whatever the words around it",
-		"internal/move/kine/kineserver/command.go": "replaces the names of flags, and decides nothing",
-		"internal/base/rpctext/rpctext.go":        "the words of gRPC",
-		"internal/move/standby/settings.go":       "the words of gRPC",
-		"server/peer/healthlog.go":                "the words of gRPC",
-		"internal/cli/run.go":                 "the words of package flag",
-		"drivers/postgres/log.go":             "the words of pgx",
-		"internal/status/health/plans.go":         "finds known paths, whatever the words around them",
+		"internal/base/reason/reason.go":  "the words of etcd and of the system",
+		"internal/damage/repair/plan.go":  "takes the first sentence, whatever its words",
+		"internal/kine/flags.go":          "hides a URL, whatever the words around it",
+		"internal/kine/command.go":        "replaces the names of flags, and decides nothing",
+		"internal/base/reason/rpctext.go": "the words of gRPC",
+		"internal/standby/settings.go":    "the words of gRPC",
+		"server/peer/healthlog.go":        "the words of gRPC",
+		"cmd/cli/run.go":                  "the words of package flag",
+		"drivers/postgres/log.go":         "the words of pgx",
+		"server/health/plans.go":          "finds known paths, whatever the words around them",
 	}
 	positions, packages := token.NewFileSet(), map[string][]*ast.File{}
 	eachFile(t, func(path, text string) {

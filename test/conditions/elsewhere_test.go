@@ -11,14 +11,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // elsewhere returns the conditions that need another rig. Their tests fail unless they follow the plans: see package operator.
 func elsewhere(t *testing.T) (names []condition.Name) {
 	root := os.DirFS("../..")
-	for _, folder := range []string{"internal/cli", "test/hosted"} { // CI runs these tests for each commit
+	for _, folder := range []string{"cmd/cli", "test/hosted"} { // CI runs these tests for each commit
 		assert.OK(t, fs.WalkDir(root, folder, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || !strings.HasSuffix(path, "_test.go") {
 				return err

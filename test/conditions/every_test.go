@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 // TestEveryCondition fails for a new condition, because each needs a test that follows its plan.

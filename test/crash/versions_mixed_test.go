@@ -17,7 +17,7 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/launch"
@@ -157,7 +157,7 @@ func (r roster) wantRejoined(t *testing.T, now roster, rejoined ...*server) {
 // wantRaised checks that a revision was raised exactly once.
 func wantRaised(t *testing.T, revision int64) {
 	t.Helper()
-	if floor := headroom.Floor(time.Now()); revision/raise != 1 && (revision > floor || revision < floor-raise) {
+	if floor := lineage.RevisionFloor(time.Now()); revision/raise != 1 && (revision > floor || revision < floor-raise) {
 		t.Fatalf("the revision is %d, want it raised once: by %d, or to the floor", revision, raise)
 	}
 }

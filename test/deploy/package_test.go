@@ -54,7 +54,7 @@ func TestPackageVersions(t *testing.T) {
 func TestPackageLife(t *testing.T) {
 	dir := t.TempDir()
 	shell(t, "../..", fmt.Sprintf(`dir=%s arch=%s
-		${GO:-go} run -tags "$(cat cmd/keelson/build-tags)" ./internal/cli/mangen $dir/man v1.0.0 0
+		${GO:-go} run -tags "$(cat cmd/keelson/build-tags)" ./cmd/mangen $dir/man v1.0.0 0
 		mandoc -T lint -W warning $dir/man/*.1
 		install -D -s .build/bin/keelson $dir/linux-$arch/keelson
 		echo stand-in >$dir/linux-$arch/keelson-kube

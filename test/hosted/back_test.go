@@ -16,7 +16,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -220,7 +220,7 @@ func TestCatalogGoesBack(t *testing.T) {
 		}
 		m.awaitConditions()
 		m.wantRefused("red", "paused", "deleted", "purged", "late")
-		if revision := m.mustPut(1, "successor"); revision < headroom.Unattended {
+		if revision := m.mustPut(1, "successor"); revision < lineage.UnattendedDistance {
 			m.t.Errorf("no host has watched the store go back, but its revision is only %d", revision)
 		}
 		m.wantShown("accept red", "no loss to accept")

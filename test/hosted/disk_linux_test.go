@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 

@@ -48,7 +48,7 @@ func fillMedia() error {
 		install -D -t "$media" .build/bin/{kube-apiserver,etcd,etcdctl}
 		if [ -z "$deb" ]; then
 			dir=$(mktemp -d)
-			${GO:-go} run -tags "$(cat cmd/keelson/build-tags)" ./internal/cli/mangen "$dir/man" v1.0.0 0
+			${GO:-go} run -tags "$(cat cmd/keelson/build-tags)" ./cmd/mangen "$dir/man" v1.0.0 0
 			install -D -s .build/bin/keelson "$dir/linux-$arch/keelson"
 			echo stand-in >"$dir/linux-$arch/keelson-kube"
 			deploy/tools/package "$dir" v1.0.0 $arch

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 const clocksAhead = "all clocks run ahead"
@@ -263,7 +263,7 @@ func (w *world) runCopy() {
 	last := w.uploadedMark(w.members()...)
 	w.checkKept(promiseDurable, last)
 	w.awaitReport(promiseNoSilentLoss, w.nodes, condition.BuriedWrites)
-	if lead := reached.revision - last.revision; lead > 0 && lead < headroom.Unattended/2 {
+	if lead := reached.revision - last.revision; lead > 0 && lead < lineage.UnattendedDistance/2 {
 		w.tell("the copy has ended just ahead of the store, so the next start must raise the revision")
 		w.nodes[0].shutDown()()
 		w.mark(w.nodes[0])

@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 // This disaster puts earlier copies of any disks back. Its model has the marks that the store had, and knows who else has them. It uses

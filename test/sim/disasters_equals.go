@@ -10,8 +10,8 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	lostwrites "github.com/keelson-io/keelson/internal/cluster/equals/loss"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/sim/simdb"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 )
@@ -50,7 +50,7 @@ func (w *world) promote(standby simdb.State) (old simdb.State) {
 // isRaised reports whether a revision is from after a raise that has followed a mark. A server raises the revision by itself if its
 // backup shows a loss, which settles that loss.
 func isRaised(revision int64, since mark) bool {
-	return revision > since.revision+headroom.Unattended/2
+	return revision > since.revision+lineage.UnattendedDistance/2
 }
 
 // checkRefuses demands that servers which know of a loss answer no request before a raise.

@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/migrate"
+	"github.com/keelson-io/keelson/internal/migrate"
 	"github.com/keelson-io/keelson/server/config"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 // scheduled leaves out plans with wrong clocks: see scheduleByClock.

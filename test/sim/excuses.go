@@ -9,7 +9,7 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 // An excuse lets the product off a check. This file has all of them. Each quotes the sentence of the manual that allows it, and a test

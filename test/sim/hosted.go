@@ -17,7 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/host"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
@@ -126,7 +126,7 @@ func (w *world) hostFlags(n *node) []string {
 }
 
 func serveHost(ctx context.Context, opts config.Options, logger *slog.Logger) error {
-	h, err := host.Open(ctx, opts, process.Host{Logger: logger})
+	h, err := host.Open(ctx, opts, server.Host{Logger: logger})
 	if err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 // logReader is the slog.Handler of one life. It writes the log, counts rare paths, and follows the conditions.

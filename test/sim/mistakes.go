@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 

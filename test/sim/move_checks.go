@@ -13,8 +13,8 @@ import (
 	grpcstatus "google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/cluster"
-	"github.com/keelson-io/keelson/internal/move/cutover"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
+	"github.com/keelson-io/keelson/internal/standby/cutover"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
 	"github.com/keelson-io/keelson/test/sim/load"

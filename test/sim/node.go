@@ -16,10 +16,10 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/node/store"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 	"github.com/keelson-io/keelson/test/sim/simnet"
 	"github.com/keelson-io/keelson/test/sim/simshare"
@@ -75,7 +75,7 @@ type life struct {
 	relaxed    atomic.Bool // it has stopped syncing each write
 	raftFailed atomic.Bool // its Raft loop has ended
 	hadCopy    atomic.Bool // it is a standby, and had a whole copy before its last download
-	process    atomic.Pointer[process.Process]
+	process    atomic.Pointer[server.Process]
 	// list is what keelson status --local would read on the machine of a server that waits.
 	list atomic.Pointer[condition.List]
 	// conditions has each condition.Name that the log has reported, and not ended.
@@ -186,7 +186,7 @@ func (l *life) serve(ctx context.Context, opts config.Options, logger *slog.Logg
 	if l.node.w.plan.hosted {
 		return serveHost(ctx, opts, logger)
 	}
-	p, err := process.Open(ctx, opts, process.Host{Logger: logger, Connect: l.connect, ShareConditions: l.list.Store})
+	p, err := server.Open(ctx, opts, server.Host{Logger: logger, Connect: l.connect, ShareConditions: l.list.Store})
 	for p != nil {
 		l.process.Store(p)
 		ended := p.Run(ctx)

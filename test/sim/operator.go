@@ -10,12 +10,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/cmd/cli"
+	"github.com/keelson-io/keelson/cmd/cli/command"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/cli"
-	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // keelson runs the real command line, and returns what it prints. The error has what it prints as errors.

@@ -3,7 +3,7 @@ package sim
 import (
 	"slices"
 
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/sim/load"
 	"github.com/keelson-io/keelson/test/sim/moments"
 	"github.com/keelson-io/keelson/test/sim/simbucket"

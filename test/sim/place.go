@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
 	"github.com/keelson-io/keelson/test/sim/simdisk"

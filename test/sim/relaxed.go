@@ -11,7 +11,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/kube/keyspace"
+	"github.com/keelson-io/keelson/internal/kube"
 )
 
 // A server with --sync=relaxed may lose writes in any crash, which the clients of package load do not allow. So its storm has clients
@@ -64,7 +64,7 @@ func (w *world) runRelaxed(length time.Duration) {
 	r.checkLosses(w.contents(n))
 	w.await("the removal of the relaxed keys", func() error {
 		w.logInAgain(n)
-		_, err := call(r.kv.DeleteRange, &pb.DeleteRangeRequest{Key: []byte(relaxedRoot), RangeEnd: []byte(keyspace.End(relaxedRoot))})
+		_, err := call(r.kv.DeleteRange, &pb.DeleteRangeRequest{Key: []byte(relaxedRoot), RangeEnd: []byte(kube.PrefixEnd(relaxedRoot))})
 		return err
 	})
 	if w.mark(n); backedUp(w.plan) {
@@ -184,7 +184,7 @@ func (r *relaxedRun) watch(ctx context.Context) {
 func (r *relaxedRun) watchOnce(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	create := &pb.WatchCreateRequest{Key: []byte("/"), RangeEnd: []byte(keyspace.End("/")), StartRevision: r.watched.Load() + 1}
+	create := &pb.WatchCreateRequest{Key: []byte("/"), RangeEnd: []byte(kube.PrefixEnd("/")), StartRevision: r.watched.Load() + 1}
 	stream, err := pb.NewWatchClient(r.n.conn).Watch(ctx)
 	if err != nil || stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: create}}) != nil {
 		return

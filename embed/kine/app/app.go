@@ -8,12 +8,12 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/embed/kine/endpoint"
-	"github.com/keelson-io/keelson/internal/move/kine/kineserver"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/kine"
+	"github.com/keelson-io/keelson/server"
 )
 
 // Config parses kine's flags and the KINE_ environment variables. If a setting is invalid, endpoint.Listen returns the error later.
-func Config(args []string) endpoint.Config { return kineserver.ParseConfig(args, os.Environ()) }
+func Config(args []string) endpoint.Config { return kine.ParseConfig(args, os.Environ()) }
 
 // App is the kine command. In kine, New returns a full cli.App. This type has only the methods that run the command.
 type App struct{}
@@ -28,6 +28,6 @@ func (a *App) Run(args []string) error { return a.RunContext(context.Background(
 func (a *App) RunContext(ctx context.Context, args []string) error {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	p := kineserver.Program{Host: process.Host{OwnsProcess: true}, Environ: os.Environ(), Stdout: os.Stdout, Stderr: os.Stderr}
+	p := kine.Program{Host: server.Host{OwnsProcess: true}, Environ: os.Environ(), Stdout: os.Stdout, Stderr: os.Stderr}
 	return p.Run(ctx, args[min(1, len(args)):])
 }

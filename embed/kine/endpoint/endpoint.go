@@ -23,20 +23,20 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/embed/kine/tls"
-	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/move/kine/kineserver"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/internal/base/reason"
+	"github.com/keelson-io/keelson/internal/kine"
+	"github.com/keelson-io/keelson/server"
 )
 
 const (
 	// KineSocket is the default of Config.Listener.
-	KineSocket = kineserver.DefaultSocket
+	KineSocket = kine.DefaultSocket
 	// GracefulStopTimeout limits how long the server keeps answering clients after the context passed to Listen ends.
 	GracefulStopTimeout = 2 * time.Second
 )
 
 // Config has the fields of kine's Config, and three more: Logger, Flags and OnFailure. The Flags field holds extra keelson command-line flags.
-type Config = kineserver.Config
+type Config = kine.Config
 
 // ETCDConfig says how clients reach the store.
 type ETCDConfig struct {
@@ -63,9 +63,9 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 	if config.Remote() {
 		return ETCDConfig{Endpoints: strings.Split(config.Endpoint, ","), TLSConfig: config.BackendTLSConfig, LeaderElect: true}, nil
 	}
-	logger := rpctext.Logger(cmp.Or(config.Logger, slog.Default()).Handler())
-	config.Listener = kineserver.DecodeListener(config.Listener)
-	s, err := kineserver.Start(ctx, config, kineserver.Program{Host: process.Host{Logger: logger}})
+	logger := reason.PlainLogger(cmp.Or(config.Logger, slog.Default()).Handler())
+	config.Listener = kine.DecodeListener(config.Listener)
+	s, err := kine.Start(ctx, config, kine.Program{Host: server.Host{Logger: logger}})
 	if err != nil {
 		return ETCDConfig{}, err
 	}

@@ -15,7 +15,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/standing"
 	"github.com/keelson-io/keelson/internal/lineage"
 )

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup"
 )
 
 // A bucket that refuses deletes keeps the sources of every merged object: 500,000 names a month. Two measures keep such a place cheap.

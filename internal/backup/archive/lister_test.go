@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 

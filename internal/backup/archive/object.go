@@ -16,8 +16,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/klauspost/compress/zstd"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

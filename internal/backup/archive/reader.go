@@ -12,10 +12,9 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/memlimit"
 )
 
 // reader reads the pieces of objects. It is safe for concurrent use.
@@ -215,7 +214,7 @@ const extentBytes = 8 << 20
 const cachedExtents = 64 << 20
 
 // cacheBytes limits what a reader keeps by choice: the decoded blocks of a View, and the extents that come with an object's table.
-func cacheBytes() int64 { return int64(memlimit.Scaled(64 << 20)) }
+func cacheBytes() int64 { return int64(machine.ScaledToMemory(64 << 20)) }
 
 // aheadBytes limits the extents that one caller fetches before it needs them.
 func aheadBytes() int64 { return cacheBytes() * 3 / 8 }

@@ -9,8 +9,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 

@@ -16,16 +16,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
-	"github.com/keelson-io/keelson/internal/backup/proof"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/test/kit/agetest"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -273,16 +272,16 @@ func TestDamagedFiles(t *testing.T) {
 
 type silent struct{}
 
-func (silent) Timeline(*archive.Findings) {}
-func (silent) Snapshot(proof.Snapshot)    {}
-func (silent) Compared(proof.Comparison)  {}
-func (silent) Fault(string, error)        {}
-func (silent) Status(string)              {}
-func (silent) Note(string)                {}
+func (silent) Timeline(*archive.Findings)      {}
+func (silent) Snapshot(audit.VerifiedSnapshot) {}
+func (silent) Compared(audit.Comparison)       {}
+func (silent) Fault(string, error)             {}
+func (silent) Status(string)                   {}
+func (silent) Note(string)                     {}
 
 // faults runs keelson backup verify.
 func (s *site) faults() int {
-	r, err := proof.Run(s.t.Context(), proof.Options{Place: s.bucket, SnapshotsOnly: len(s.files("continuous")) == 0, Observer: silent{}})
+	r, err := audit.Verify(s.t.Context(), audit.VerifyOptions{Place: s.bucket, SnapshotsOnly: len(s.files("continuous")) == 0, Observer: silent{}})
 	assert.OK(s.t, err)
 	return r.Faults
 }

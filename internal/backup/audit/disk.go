@@ -11,9 +11,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/mounts"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // Disk finds a backup directory that is not on a disk of its own.
@@ -63,19 +62,19 @@ func (d *Disk) Look() []condition.Condition {
 	if d.Dir == "" || simulated(d.Dir) || slices.ContainsFunc(d.DataDirs, simulated) {
 		return nil
 	}
-	dir := mounts.Resolve(d.Dir) // first, because it may trigger an automount
-	return d.judge(mounts.ReadTable(), dir)
+	dir := disk.ResolvePath(d.Dir) // first, because it may trigger an automount
+	return d.judge(disk.ReadMountTable(), dir)
 }
 
 // judge takes the directory without symlinks.
-func (d *Disk) judge(table mounts.Table, dir string) []condition.Condition {
+func (d *Disk) judge(table disk.MountTable, dir string) []condition.Condition {
 	on := table.Of(dir)
 	if on.Device == "" {
 		return nil
 	}
 	var data []string // the directories on the same file system
 	for _, path := range d.DataDirs {
-		path = mounts.Resolve(path)
+		path = disk.ResolvePath(path)
 		if table.Of(path).Device == on.Device {
 			data = append(data, path)
 		}
@@ -88,13 +87,13 @@ func (d *Disk) judge(table mounts.Table, dir string) []condition.Condition {
 		d.apart = on.Point
 		return nil
 	}
-	if d.apart != "" && mounts.Within(dir, d.apart) {
+	if d.apart != "" && disk.PathWithin(dir, d.apart) {
 		return d.unmounted(dir, missingMount{point: d.apart, seen: true})
 	}
 	point := usualPoint(dir, on)
 	// On the root's disk, with the data elsewhere, the backup is safe whatever its name. A container's root has no disk, and vanishes.
 	atRisk := len(data) > 0 || strings.HasPrefix(on.Device, "0:")
-	if point != "" && atRisk && !slices.ContainsFunc(data, func(path string) bool { return mounts.Within(path, point) }) {
+	if point != "" && atRisk && !slices.ContainsFunc(data, func(path string) bool { return disk.PathWithin(path, point) }) {
 		return d.unmounted(dir, missingMount{point: point})
 	}
 	if len(data) == 0 {
@@ -107,16 +106,16 @@ func (d *Disk) judge(table mounts.Table, dir string) []condition.Condition {
 }
 
 // wantedPoint returns a point of /etc/fstab that lacks its mount, and would have the directory. It touches no other point, which may hang.
-func (d *Disk) wantedPoint(table mounts.Table, dir string) string {
+func (d *Disk) wantedPoint(table disk.MountTable, dir string) string {
 	given, _ := filepath.Abs(d.Dir) // dir is enough after an error
 	for _, point := range table.Wanted {
-		if point == "/" || !mounts.Within(dir, point) && !mounts.Within(given, point) {
+		if point == "/" || !disk.PathWithin(dir, point) && !disk.PathWithin(given, point) {
 			continue
 		}
 		// A mount further down has the directory anyway, and is all that a container may see.
-		point = mounts.Resolve(point)
-		mountedFurtherDown := mounts.Within(table.Of(dir).Point, point)
-		if mounts.Within(dir, point) && !table.Has(point) && !mountedFurtherDown {
+		point = disk.ResolvePath(point)
+		mountedFurtherDown := disk.PathWithin(table.Of(dir).Point, point)
+		if disk.PathWithin(dir, point) && !table.Has(point) && !mountedFurtherDown {
 			return point
 		}
 	}
@@ -125,9 +124,9 @@ func (d *Disk) wantedPoint(table mounts.Table, dir string) string {
 
 // usualPoint returns the folder of /mnt or /media that has the directory, unless somebody has mounted something there on purpose.
 // A container's bind mount of the host's own bare folder does not count as that.
-func usualPoint(dir string, on mounts.Mount) string {
+func usualPoint(dir string, on disk.MountPoint) string {
 	for _, top := range []string{"/mnt", "/media"} {
-		if !mounts.Within(dir, top) || mounts.Within(on.Point, top) && !strings.Contains(on.Root+"/", top+"/") {
+		if !disk.PathWithin(dir, top) || disk.PathWithin(on.Point, top) && !strings.Contains(on.Root+"/", top+"/") {
 			continue
 		}
 		name, _, _ := strings.Cut(strings.TrimPrefix(dir[len(top):], "/"), "/")

@@ -6,8 +6,8 @@ import (
 
 	"github.com/moby/sys/mountinfo"
 
-	"github.com/keelson-io/keelson/internal/base/mounts"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 func TestDisk(t *testing.T) {
@@ -17,7 +17,7 @@ func TestDisk(t *testing.T) {
 		same    = "backup_same_disk"
 	)
 	// Each line of a case has the first six fields of /proc/self/mountinfo.
-	table := func(lines, fstab string) mounts.Table {
+	table := func(lines, fstab string) disk.MountTable {
 		var whole string
 		for line := range strings.Lines(lines) {
 			whole += strings.TrimSpace(line) + " - type source rw\n"
@@ -26,7 +26,7 @@ func TestDisk(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return mounts.NewTable(mounted, fstab)
+		return disk.NewMountTable(mounted, fstab)
 	}
 	for _, c := range []struct{ name, dir, data, before, mountinfo, fstab, want string }{
 		{name: "one disk", dir: "/k/b", mountinfo: root, want: same},

@@ -23,18 +23,18 @@ import (
 	"fmt"
 	"io/fs"
 
-	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/restore"
-	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
-	"github.com/keelson-io/keelson/internal/status/usage"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/server/store"
+	"github.com/keelson-io/keelson/server/usage"
 )
 
 // Set is the backups of one store.

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 )
 
 type unlistedDir struct {

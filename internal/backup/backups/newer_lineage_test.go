@@ -3,16 +3,15 @@ package backups
 import (
 	"testing"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 )
 
 func TestWhichBackupIsNewerByLineage(t *testing.T) {
 	type timelines = []*archive.Timeline
-	const raised = headroom.Revisions + 10
+	const raised = lineage.RestoreDistance + 10
 	wrote := func(l *lineage.Lineage, id uint64, from, to int64) *lineage.Lineage {
 		return l.Begin(id, from).At(lineage.Tally{Revision: to})
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/cluster"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/lineage"
 )
 
 func timelineOf(number int64, reason archive.Reason, began, reached int64) *archive.Timeline {
@@ -25,7 +25,7 @@ func givenUp(t *archive.Timeline) *archive.Timeline {
 
 func TestWhichTimelineIsNewer(t *testing.T) {
 	type timelines = []*archive.Timeline
-	const restored = headroom.Revisions + 10
+	const restored = lineage.RestoreDistance + 10
 	first := func(reached int64) *archive.Timeline { return timelineOf(1, archive.First, 1, reached) }
 	back := func(reached int64) *archive.Timeline { return timelineOf(2, archive.Diverged, 5, reached) }
 	copyAt := func(reached int64) *archive.Timeline { return timelineOf(2, archive.Restored, restored, reached) }

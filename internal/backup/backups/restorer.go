@@ -10,16 +10,16 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/backup/agekeys"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/node/start"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/destination"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/server/start"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -106,7 +106,7 @@ func (r *Restorer) Look(ctx context.Context) *start.Backup {
 	members := r.watch.Mark.Members
 	for _, m := range members {
 		if hasRun := m.Name != ""; hasRun && m.Name != o.Name && len(members) > 1 {
-			b.Fellows = append(b.Fellows, printable.Escape(m.Name))
+			b.Fellows = append(b.Fellows, human.Escape(m.Name))
 		}
 	}
 	return b

@@ -8,18 +8,18 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/store"
 )
 
 // scheduled is the scheduled snapshots of a store.
@@ -193,7 +193,7 @@ func (s *scheduled) checkRoom(ctx context.Context, places backup.Places) error {
 		return err
 	}
 	// Create only the snapshot directory here. The server owns that directory, but not the backup directory.
-	if err := syncdir.MkdirAll(places.Snapshots); err != nil {
+	if err := disk.MkdirAllSynced(places.Snapshots); err != nil {
 		return err
 	}
 	return places.Room(size)

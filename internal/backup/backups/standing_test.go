@@ -7,18 +7,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
 // The server's conditions, the retention, a restore and a recovery must find the same writes in one destination.
 func TestEverybodyFindsTheSameLoss(t *testing.T) {
-	const raised = headroom.Revisions + 50
+	const raised = lineage.RestoreDistance + 50
 	wrote := func(l *lineage.Lineage, id uint64, from, to int64) *lineage.Lineage {
 		return l.Begin(id, from).At(lineage.Tally{Revision: to})
 	}

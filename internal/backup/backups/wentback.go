@@ -6,26 +6,26 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/standing"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/raise"
+	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file tells the store's raise.Guard of the histories that the backups have. A store that has gone back behind one of them must
+// This file tells the store's store.Guard of the histories that the backups have. A store that has gone back behind one of them must
 // raise its revision, or it would give clients revision numbers that they have seen with other contents.
 
 // recall lists the continuous backup for the Guard.
-func (c *continuous) recall(ctx context.Context) (raise.Evidence, error) {
+func (c *continuous) recall(ctx context.Context) (store.Evidence, error) {
 	catalog, err := c.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return func(ctx context.Context, ix *mvcc.Index) (all []raise.History) {
+	return func(ctx context.Context, ix *mvcc.Index) (all []store.History) {
 		newer, older := c.Timelines(ctx, catalog, ix)
 		for i, t := range slices.Concat(newer, older) {
-			all = append(all, raise.History{
+			all = append(all, store.History{
 				Name: "timeline " + t.ID.String() + " of the backup", Revision: t.Reached.Revision, Lineage: t.Lineage, Outlasted: i >= len(newer),
 			})
 		}
@@ -34,7 +34,7 @@ func (c *continuous) recall(ctx context.Context) (raise.Evidence, error) {
 }
 
 // recall lists the snapshots of this cluster for the Guard.
-func (s *scheduled) recall(ctx context.Context) (raise.Evidence, error) {
+func (s *scheduled) recall(ctx context.Context) (store.Evidence, error) {
 	all, err := s.target.List(ctx)
 	if err != nil {
 		return nil, err
@@ -59,7 +59,7 @@ func (s *scheduled) recall(ctx context.Context) (raise.Evidence, error) {
 	if furthest >= 0 {
 		theirs, _ = backup.ReadLineage(ctx, s.target, all[furthest]) // without it the snapshot's point decides
 	}
-	return func(_ context.Context, ix *mvcc.Index) (histories []raise.History) {
+	return func(_ context.Context, ix *mvcc.Index) (histories []store.History) {
 		own, last := ix.Lineage(), lastOwn(all, earlier, ix)
 		judged := false // a mark also stands for the snapshots below it: one that has only a clone's raise gets none
 		for i, b := range all {
@@ -93,8 +93,8 @@ func writesOf(b backup.Backup, ix *mvcc.Index) standing.Standing {
 	return standing.OfOne(standing.Reference{Revision: ix.Rev, Lineage: ix.Lineage()}, standing.Copy{Revision: b.Revision, Point: b.Point})
 }
 
-func historyOf(b backup.Backup) raise.History {
-	return raise.History{Name: "the snapshot " + b.Name(), Revision: b.Revision}
+func historyOf(b backup.Backup) store.History {
+	return store.History{Name: "the snapshot " + b.Name(), Revision: b.Revision}
 }
 
 // learnOfBuried passes on a buried snapshot that recall has not seen.
@@ -107,6 +107,6 @@ func (s *scheduled) learnOfBuried(buried *backup.BuriedError) {
 	if buried.Backup.Cluster == s.store.ClusterID() && (onlyByRevision || missedByRecall) {
 		h := historyOf(buried.Backup)
 		h.Lost = true
-		s.store.Guard.Learn(raise.Of(h))
+		s.store.Guard.Learn(store.EvidenceOf(h))
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/kube/keyspace"
+	"github.com/keelson-io/keelson/internal/kube"
 	"github.com/keelson-io/keelson/server/history/historypb"
 )
 
@@ -97,7 +97,7 @@ func (f *folder) add(c *historypb.Change) error {
 	}
 	f.now = c.UnixMs
 	if c.Version != 0 {
-		if scope, _ := f.scope(c); c.Version == 1 && !strings.HasPrefix(string(c.Key), keyspace.Registry+"events/") {
+		if scope, _ := f.scope(c); c.Version == 1 && !strings.HasPrefix(string(c.Key), kube.Registry+"events/") {
 			delete(f.open, scope) // an event does not count: Kubernetes makes one for each pod that it stops
 		}
 		f.held = append(f.held, heldLine{change: c})
@@ -145,12 +145,12 @@ func paused(a, b int64) bool { return max(a-b, b-a) > foldGap.Milliseconds() }
 // scope names the keys whose deletes may share a line with that of c: those of its namespace in Kubernetes, or else those in its
 // directory. It returns "" for a namespace's own key, which keeps its line.
 func (f *folder) scope(c *historypb.Change) (scope, namespace string) {
-	key, prefix := string(c.Key), keyspace.Registry
+	key, prefix := string(c.Key), kube.Registry
 	if f.q.Keys.Namespace != "" {
 		prefix = f.q.Keys.Prefix
 	}
 	if rest, ok := strings.CutPrefix(key, prefix); ok {
-		switch resource, namespace := keyspace.Place(rest); {
+		switch resource, namespace := kube.PlaceOf(rest); {
 		case resource == "namespaces":
 			return "", ""
 		case namespace != "":

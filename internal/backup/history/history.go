@@ -12,7 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/kube/keyspace"
+	"github.com/keelson-io/keelson/internal/kube"
 	"github.com/keelson-io/keelson/server/history/historypb"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -113,7 +113,7 @@ func (k Keys) Excluded() (ranges []*historypb.Range) {
 
 // InNamespace reports whether a key under the prefix belongs to the namespace. It is always true without a namespace.
 func (k Keys) InNamespace(key string) bool {
-	return k.Namespace == "" || keyspace.InNamespace(k.Prefix, key, k.Namespace)
+	return k.Namespace == "" || kube.InNamespace(k.Prefix, key, k.Namespace)
 }
 
 // Selection is Keys in a form that can be searched.

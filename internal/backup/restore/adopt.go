@@ -14,12 +14,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/base/mounts"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -153,7 +153,7 @@ func (a *adoption) make(ctx context.Context) (_ io.Closer, err error) {
 		return nil, err
 	}
 	path := a.path(datadir.Member, "snap", "db")
-	if mounts.Differ(path, a.opts.DataDir) {
+	if disk.OnDifferentMounts(path, a.opts.DataDir) {
 		return nil, fmt.Errorf("%s is on another mount than the data directory, so Keelson's data would not be on that volume. Mount the whole directory %s instead, or use keelson migrate", path, a.opts.DataDir)
 	}
 	f, err := etcdfile.Open(path, etcdfile.Options{})

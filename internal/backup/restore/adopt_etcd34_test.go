@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/test/kit/etcd34"
 )
 

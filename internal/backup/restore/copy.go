@@ -11,10 +11,9 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/backup/source/snapshotlog"
-	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/internal/etcdfile"
+	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -41,7 +40,7 @@ func (r *restoration) copyFile(ctx context.Context, state *source.State, d *data
 func newFileCopy(r *restoration, state *source.State) (c *fileCopy, err error) {
 	m := state.File.Meta()
 	c = &fileCopy{restoration: r, from: origin{state, m.Revision, source.LineageOf(m)}, file: state.File}
-	if c.metadata, err = snapshotlog.Metadata(m); err != nil {
+	if c.metadata, err = source.MetadataOf(m); err != nil {
 		return nil, err
 	}
 	r.result.Alarms = len(c.metadata.Alarms)

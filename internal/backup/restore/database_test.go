@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )

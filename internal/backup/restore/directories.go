@@ -9,10 +9,9 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 	"github.com/keelson-io/keelson/server/config"
 )
 
@@ -116,7 +115,7 @@ func lockDirs(opts *config.Options, check func(*resolvedDirs) error) (*lockedDir
 	if err != nil {
 		return nil, err
 	}
-	s := &lockedDirs{sync: syncdir.Strict}
+	s := &lockedDirs{sync: disk.SyncStrictly}
 	if s.data, err = lockDestDir(t.data); err != nil {
 		return nil, err
 	}
@@ -227,7 +226,7 @@ func (s *lockedDirs) rollBackWAL() error {
 			return err
 		}
 		// The caller removes placedWAL from another disk. A Raft log that came back after that would count as a store.
-		if err := syncdir.Strict(s.wal.dir); err != nil {
+		if err := disk.SyncStrictly(s.wal.dir); err != nil {
 			return err
 		}
 	}
@@ -308,7 +307,7 @@ func flock(f *os.File) error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX
 // holdBy implements hold, with a replaceable lock function. That function must return EWOULDBLOCK if the file is already locked.
 func holdBy(dir string, by func(*os.File) error) (release func(), err error) {
 	for {
-		if err := syncdir.MkdirAll(filepath.Dir(dir)); err != nil {
+		if err := disk.MkdirAllSynced(filepath.Dir(dir)); err != nil {
 			return nil, err
 		}
 		held, err := lock(dir+lockSuffix, by)
@@ -318,7 +317,7 @@ func holdBy(dir string, by func(*os.File) error) (release func(), err error) {
 		if err != nil {
 			return nil, fmt.Errorf("restore to %s: %w", dir, err)
 		}
-		if err := syncdir.MkdirAll(dir); err != nil {
+		if err := disk.MkdirAllSynced(dir); err != nil {
 			return nil, errors.Join(err, os.Remove(held.Name()), held.Close())
 		}
 		return func() { disk.Locked{File: held}.Close() }, nil
@@ -384,7 +383,7 @@ func lockWALDir(dir, dataDir string) (*destDir, error) {
 	if _, err := os.Lstat(dir); !owner.InCommand() || !errors.Is(err, fs.ErrNotExist) {
 		return lockDestDir(dir)
 	}
-	unowned := syncdir.MkdirAllLike(dir, dataDir)
+	unowned := disk.MkdirAllSyncedLike(dir, dataDir)
 	p, err := lockDestDir(dir)
 	if err != nil {
 		return nil, err

@@ -16,8 +16,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/server/peer"
 )
 
@@ -123,7 +123,7 @@ func CheckSilent(ctx context.Context, s *archive.StoreBackup, mark archive.Mark,
 	for i, member := range mark.Members {
 		calls.Go(func() {
 			if j := slices.IndexFunc(member.ClientURLs, func(url string) bool { return answers(ctx, url, mark, m) }); j >= 0 {
-				living[i] = printable.Escape(member.Name + " at " + member.ClientURLs[j])
+				living[i] = human.Escape(member.Name + " at " + member.ClientURLs[j])
 			}
 		})
 	}

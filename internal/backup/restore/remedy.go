@@ -7,13 +7,13 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
-	"github.com/keelson-io/keelson/internal/node/datastore"
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
-	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/datastore"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/server/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 

@@ -20,11 +20,10 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -200,12 +199,12 @@ func (r *restoration) chooseRevision() error {
 	if !r.RaiseAtStart {
 		now = r.machine.Now()
 	}
-	switch first := headroom.First(headroom.Restored, reached, now); {
-	case reached > headroom.MaxKnown:
+	switch first := lineage.FirstRevision(lineage.CauseRestored, reached, now); {
+	case reached > lineage.MaxKnownRevision:
 		return fmt.Errorf("revision %d is too large to be raised", reached)
 	case r.Revision == 0:
 		r.Revision = first
-	case r.Revision >= headroom.Exact && r.Revision > first && !r.AsIs:
+	case r.Revision >= lineage.MaxExactRevision && r.Revision > first && !r.AsIs:
 		return fmt.Errorf("--new-revision %d is too large: it must be below 2^53", r.Revision)
 	}
 	for _, h := range append([]source.History{{Name: "the store or its backup", Reached: r.Seen}}, r.From.Histories...) {
@@ -219,7 +218,7 @@ func (r *restoration) chooseRevision() error {
 // begunByOthers reports whether a history is that of the members that have restored before this one.
 func (r *restoration) begunByOthers(h source.History) bool {
 	same := func(p lineage.Point) bool { return p.Restored == r.Revision } // they may have taken the floor before their first backup
-	beganRightThere := h.Began < r.Revision+headroom.Revisions
+	beganRightThere := h.Began < r.Revision+lineage.RestoreDistance
 	return r.SeveralMembers && h.Began >= r.Revision && (beganRightThere || slices.ContainsFunc(h.Points, same))
 }
 

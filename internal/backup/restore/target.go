@@ -13,11 +13,10 @@ import (
 	"syscall"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -218,7 +217,7 @@ func (a *Aside) take(dir string, ofStore func(name string) bool) error {
 		}
 		a.moved = append(a.moved, r)
 	}
-	return errors.Join(syncdir.Strict(to), syncdir.Strict(dir))
+	return errors.Join(disk.SyncStrictly(to), disk.SyncStrictly(dir))
 }
 
 // makeDir makes a directory beside dir. It stays inside dir if nothing can be renamed out of it, as with a mount point.
@@ -228,13 +227,13 @@ func (a *Aside) makeDir(dir string) (string, error) {
 		if slices.ContainsFunc([]string{within, beside}, func(path string) bool { _, err := os.Lstat(path); return err == nil }) {
 			continue
 		}
-		if err := syncdir.Mkdir(within); err != nil {
+		if err := disk.MkdirSynced(within); err != nil {
 			return "", err
 		}
 		if err := disk.RenameFile(within, beside); err != nil {
 			return within, nil
 		}
-		return beside, syncdir.Sync(filepath.Dir(beside))
+		return beside, disk.SyncDirectory(filepath.Dir(beside))
 	}
 }
 

@@ -17,14 +17,14 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/datastore"
+	"github.com/keelson-io/keelson/server/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -116,7 +116,7 @@ func (r *restoration) writeMember(ctx context.Context, m member, logger *slog.Lo
 			return err
 		}
 		dir := m.dirs.RaftDir()
-		if err := syncdir.MkdirAll(filepath.Dir(dir)); err != nil {
+		if err := disk.MkdirAllSynced(filepath.Dir(dir)); err != nil {
 			return err
 		}
 		var voters []uint64

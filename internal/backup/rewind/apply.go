@@ -21,8 +21,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/kube/kubeobject"
+	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/kube"
 )
 
 // write commits the steps, and counts them in p.Summary.
@@ -192,10 +192,10 @@ const maxTries, replaceTimeout = 10, 30 * time.Second
 
 // isObject reports whether the step may be for a Kubernetes object. The key alone does not prove that: see ofKubernetes.
 func (p *Plan) isObject(s *Step) bool {
-	return s.object || p.Keys.Namespace != "" || kubeobject.NeedsOwnRevision(s.Key, nil)
+	return s.object || p.Keys.Namespace != "" || kube.NeedsOwnRevision(s.Key, nil)
 }
 
-func ofKubernetes(o kubeobject.Object) bool { return o.UID() != "" || o.Form == kubeobject.Opaque }
+func ofKubernetes(o kube.Object) bool { return o.UID() != "" || o.Form == kube.OpaqueForm }
 
 // mayReplace reports whether the step brings back a Kubernetes object, whose name another object may have taken.
 func (p *Plan) mayReplace(s *Step) bool {
@@ -214,7 +214,7 @@ func (p *Plan) commit(ctx context.Context, kv pb.KVClient, s *Step, txn *pb.TxnR
 		return resp, err
 	}
 	present := found(resp.Responses[0])
-	object := kubeobject.Open(present.GetValue())
+	object := kube.OpenObject(present.GetValue())
 	if present.GetModRevision() != s.Now && !p.Force {
 		answered := present.GetModRevision() > p.began && ofKubernetes(object)
 		gone := present == nil && (s.Then == 0 || p.mayReplace(s))
@@ -261,7 +261,7 @@ func (p *Plan) replace(ctx context.Context, kv pb.KVClient, key []byte, put []*p
 		}
 	}
 	if deletes > 0 {
-		p.Observer.Note(fmt.Sprintf("The rewind has deleted %s, and could not write the old object in its place. The history has the deleted one.", printable.Name(string(key))))
+		p.Observer.Note(fmt.Sprintf("The rewind has deleted %s, and could not write the old object in its place. The history has the deleted one.", human.PrintableName(string(key))))
 	}
 	p.replaceErr = cmp.Or(p.replaceErr, status.Error(codes.FailedPrecondition, "another client keeps creating an object that the rewind replaces"))
 	return nil, p.replaceErr

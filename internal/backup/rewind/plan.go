@@ -11,7 +11,7 @@
 //   - A key whose lease has ended is not brought back.
 //   - A plan counts the keys that Kubernetes would delete again. Without Options.Force, Apply refuses a plan that brings back nothing else.
 //   - There is no plan for a selection that matches no key, because it is probably misspelled.
-//   - Each Kubernetes object is written in a revision of its own. kubeobject.NeedsOwnRevision says why.
+//   - Each Kubernetes object is written in a revision of its own. kube.NeedsOwnRevision says why.
 //   - An object replaces one with another UID by a delete and a create, never by an update. Kubernetes' garbage collector notices the
 //     end of a UID only by a delete, so the pods of a replaced ReplicaSet would run on. At most one key is missing between the two.
 //
@@ -33,8 +33,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/backup/history"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/kube/keyspace"
+	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/kube"
 )
 
 // Options say what to bring back.
@@ -187,11 +187,11 @@ func (p *Plan) Apply(ctx context.Context) error {
 	}
 	if n := int(p.overwritten.Load()); n > 0 {
 		p.Observer.Note(fmt.Sprintf("The rewind has overwritten %s that changed while it wrote, usually by controllers. "+
-			"The history has those changes after revision %d.", units.Count(n, "object"), p.began))
+			"The history has those changes after revision %d.", human.Count(n, "object"), p.began))
 	}
 	if err != nil {
 		return fmt.Errorf("stopped after %d of %s: %w. To see what is left, run the command with %s and without --apply. "+
-			"That list also has keys that others have changed or created meanwhile", p.Summary.Keys, units.Count(len(p.steps), "key"), err, p.Summary.Flags())
+			"That list also has keys that others have changed or created meanwhile", p.Summary.Keys, human.Count(len(p.steps), "key"), err, p.Summary.Flags())
 	}
 	return nil
 }
@@ -312,7 +312,7 @@ func (p *Plan) rank(s *Step) int {
 		deletions
 	)
 	key, root := string(s.Key), p.Keys.Prefix
-	if o, ok := keyspace.Parse(key); ok {
+	if o, ok := kube.ParseKey(key); ok {
 		root = o.Root
 	}
 	resource, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(key, root), "/"), "/")

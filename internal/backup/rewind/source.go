@@ -17,7 +17,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/backup/history"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -337,7 +337,7 @@ func (p *comparison) checkStore(ctx context.Context) error {
 	var why string
 	switch name := p.From.Noun; {
 	case 2*strange > len(old):
-		why = fmt.Sprintf("it lacks %d of %s that the cluster had at revision %d", strange, units.Count(len(old), "sampled key"), p.state.At.Revision)
+		why = fmt.Sprintf("it lacks %d of %s that the cluster had at revision %d", strange, human.Count(len(old), "sampled key"), p.state.At.Revision)
 	case 2*different > len(equal):
 		why = "it has other values than the cluster for the same revisions"
 	case len(old) == 0 && revision < p.state.At.Revision:

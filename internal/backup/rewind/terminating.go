@@ -14,9 +14,8 @@ import (
 
 	"github.com/keelson-io/keelson/internal/backup/history"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/kube/keyspace"
-	"github.com/keelson-io/keelson/internal/kube/kubeobject"
+	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/kube"
 )
 
 // This file finds the keys that Kubernetes would delete again: objects with a deletionTimestamp, and the contents of a
@@ -24,19 +23,19 @@ import (
 
 // inspect notes what the earlier value says about the object and its deletion.
 func (s *Step) inspect(value []byte) {
-	o := kubeobject.Open(value)
-	s.Terminating, s.opaque = o.HasDeletionTimestamp(), o.Form == kubeobject.Opaque
-	s.object, s.uid = kubeobject.NeedsOwnRevision(s.Key, value), o.UID()
+	o := kube.OpenObject(value)
+	s.Terminating, s.opaque = o.HasDeletionTimestamp(), o.Form == kube.OpaqueForm
+	s.object, s.uid = kube.NeedsOwnRevision(s.Key, value), o.UID()
 }
 
 // namespaceKey returns the key of the namespace that a key belongs to, or "".
 func (p *Plan) namespaceKey(key []byte) string {
-	root := keyspace.Registry
+	root := kube.Registry
 	if p.Keys.Namespace != "" {
 		root = p.Keys.Prefix
 	}
 	rest, ok := strings.CutPrefix(string(key), root)
-	if _, namespace := keyspace.Place(rest); ok && namespace != "" {
+	if _, namespace := kube.PlaceOf(rest); ok && namespace != "" {
 		return root + "namespaces/" + namespace
 	}
 	return ""
@@ -116,7 +115,7 @@ func (p *Plan) advise(ctx context.Context, cause *Step) (string, error) {
 		Item: func(item history.Item) error {
 			switch c := item.Change; {
 			case c.ValueGone, c.Version == 0:
-			case kubeobject.Open(c.Value).HasDeletionTimestamp():
+			case kube.OpenObject(c.Value).HasDeletionTimestamp():
 				marked = c.ModRevision
 				return nil
 			default:
@@ -125,7 +124,7 @@ func (p *Plan) advise(ctx context.Context, cause *Step) (string, error) {
 			return errFound
 		},
 	})
-	name := printable.Name(string(cause.Key))
+	name := human.PrintableName(string(cause.Key))
 	was := fmt.Sprintf("%s was terminating at revision %d", name, p.Summary.Revision)
 	switch {
 	case ctx.Err() != nil:

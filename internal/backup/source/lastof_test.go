@@ -3,7 +3,7 @@ package source
 import (
 	"testing"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 

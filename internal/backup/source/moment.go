@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 // Moment names a point of a store's past, by a revision or a time. The zero Moment is the newest one.
@@ -52,7 +52,7 @@ func ParseMoment(text string, now time.Time) (Moment, error) {
 // parseAgo parses "2h", "2 hours ago" or "now".
 func parseAgo(text string) (ago time.Duration, ok bool) {
 	text = strings.Join(strings.Fields(text), " ")
-	ago, err := units.ParseDuration(strings.TrimSuffix(text, " ago"))
+	ago, err := human.ParseDuration(strings.TrimSuffix(text, " ago"))
 	return ago, err == nil && ago > 0 || text == "now"
 }
 

@@ -13,13 +13,11 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/destination"
-	"github.com/keelson-io/keelson/internal/backup/source/snapshotfile"
-	"github.com/keelson-io/keelson/internal/backup/source/snapshotlog"
 	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/destination"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
@@ -152,7 +150,7 @@ func (s *snapshot) open(ctx context.Context, at Moment, _ int64) (*State, error)
 	end := s.file.Meta().Revision
 	state := &State{At: Point{Revision: end, Time: s.taken}, File: s.file}
 	if at.Revision != 0 && at.Revision != end {
-		log, err := snapshotlog.Open(ctx, s.file, at.Revision)
+		log, err := openSnapshotLog(ctx, s.file, at.Revision)
 		if err != nil {
 			return nil, err
 		}
@@ -179,7 +177,7 @@ func OpenFile(ctx context.Context, o Options) (*etcdfile.File, error) {
 	if d.InBucket() && strings.HasSuffix(name, ".age") {
 		// Do not download what cannot be read.
 		if keys, err := o.identities(); len(keys) == 0 {
-			return nil, fmt.Errorf("%s: %w", name, cmp.Or(err, snapshotfile.ErrNoIdentity))
+			return nil, fmt.Errorf("%s: %w", name, cmp.Or(err, errSnapshotNoIdentity))
 		}
 	}
 	path, cleanup, err := d.Fetch(destination.Patiently(ctx, o.warn), o.TempDir)
@@ -187,14 +185,14 @@ func OpenFile(ctx context.Context, o Options) (*etcdfile.File, error) {
 		return nil, err
 	}
 	defer cleanup() // an open file stays readable after its removal
-	f, err := openSnapshotFile(ctx, path, snapshotfile.Options{Options: o.Hash, Identities: o.Identities, TempDir: o.TempDir})
+	f, err := openSnapshotFile(ctx, path, decryptOptions{Options: o.Hash, Identities: o.Identities, TempDir: o.TempDir})
 	if err != nil && path != name {
 		err = fmt.Errorf("%s: %w", name, err)
 	}
 	return f, err
 }
 
-func openSnapshotFile(ctx context.Context, path string, o snapshotfile.Options) (*etcdfile.File, error) {
+func openSnapshotFile(ctx context.Context, path string, o decryptOptions) (*etcdfile.File, error) {
 	info, err := stat(path)
 	if err != nil {
 		return nil, err
@@ -202,7 +200,7 @@ func openSnapshotFile(ctx context.Context, path string, o snapshotfile.Options) 
 	if !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("%s is not a file", path)
 	}
-	f, err := snapshotfile.Open(ctx, path, o)
+	f, err := openMaybeEncrypted(ctx, path, o)
 	switch {
 	case errors.Is(err, etcdfile.ErrNoHash):
 		return nil, fmt.Errorf("snapshot missing hash but --skip-hash-check=false: %s is a member's database (member/snap/db), which needs --skip-hash-check, or a snapshot that was cut off", path)

@@ -35,13 +35,13 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/drivers/datadir"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/destination"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/destination"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // Options say which source is meant, and how to read it.

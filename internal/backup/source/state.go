@@ -12,10 +12,9 @@ import (
 	"path/filepath"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/source/snapshotlog"
-	"github.com/keelson-io/keelson/internal/base/scratch"
+	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -51,7 +50,7 @@ type State struct {
 // Log returns the read-only log up to the moment. Its positions begin at 1, and have no holes.
 func (s *State) Log(ctx context.Context) (drivers.Log, error) {
 	if s.log == nil {
-		log, err := snapshotlog.Open(ctx, s.File, 0)
+		log, err := openSnapshotLog(ctx, s.File, 0)
 		if err != nil {
 			return nil, err
 		}
@@ -253,7 +252,7 @@ func (s *State) AsFile(ctx context.Context, tempDir string) (*etcdfile.File, err
 	if file := cmp.Or(s.File, s.written); file != nil {
 		return file, nil
 	}
-	dir, err := scratch.New(tempDir, "state")
+	dir, err := disk.NewScratchDir(tempDir, "state")
 	if err != nil {
 		return nil, fmt.Errorf("set TMPDIR to a directory with enough space for the store: %w", err)
 	}

@@ -5,10 +5,9 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 )
 
-const raise = headroom.Revisions
+const raise = lineage.RestoreDistance
 
 // wrote returns the lineage after a new generation, in which clients took the store from one revision to another.
 func wrote(l *lineage.Lineage, id uint64, from, to int64) *lineage.Lineage {

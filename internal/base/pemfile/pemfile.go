@@ -22,7 +22,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/keelson-io/keelson/internal/base/text"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 var (
@@ -55,7 +55,7 @@ func ReadAs(path, name string) (*File, error) {
 		return nil, err
 	}
 	f := &File{path: name, sum: sha256.Sum256(data)}
-	content := strings.TrimRight(text.Decode(data), " \t\r\n")
+	content := strings.TrimRight(human.DecodeText(data), " \t\r\n")
 	f.empty = content == ""
 	if bytes.HasPrefix(data, []byte{derSequence}) && !utf8.Valid(data) {
 		f.raw = data

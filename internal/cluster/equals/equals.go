@@ -25,20 +25,19 @@ import (
 	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
-	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/equalspb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/etcdv3"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
-	"github.com/keelson-io/keelson/sqllog/roster"
 )
 
 // Log is a log that several servers may share.
 type Log interface {
 	store.Log
-	roster.Log
+	rosterLog
 }
 
 // Remote is a Log in a database on another machine. postgres.Log explains the methods. Only the simulator has another implementation.
@@ -87,7 +86,7 @@ type Group struct {
 	logger *slog.Logger
 	self   func() Self
 	store  *store.Store // set by Start
-	roster *roster.Roster
+	roster *Roster
 	seat   []byte // set by Identify; see the function seat
 	tenure atomic.Uint64
 
@@ -113,7 +112,7 @@ func New(opts Options) *Group {
 		log: opts.Log, logger: opts.Logger, self: opts.Self,
 		conditions: opts.Conditions, lossPlan: opts.LossPlan, seen: opts.Seen, forgetful: opts.Forgetful, diverged: make(chan func(), 1),
 	}
-	o := roster.Options{
+	o := rosterOptions{
 		Log: e.log, Logger: e.logger, BecameKeeper: e.takeCharge,
 		Position: func() int64 { return e.store.Data.Index().End.Position },
 	}
@@ -121,7 +120,7 @@ func New(opts Options) *Group {
 	if e.db != nil {
 		o.Log, o.Rename = claimant{e}, e.rename
 	}
-	if e.roster = roster.New(o); e.db != nil {
+	if e.roster = newRoster(o); e.db != nil {
 		e.link = &link{logger: e.logger, probe: e.probe, frozen: e.db.Locked, gone: make(chan struct{})}
 		e.reclaimer = &reclaimer{log: e.db, roster: e.roster, scrubRequests: &scrubRequests{roster: e.roster, asked: make(chan int64, 1)}}
 	}

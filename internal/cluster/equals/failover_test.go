@@ -13,7 +13,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/postgres"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -80,7 +80,7 @@ func TestFailover(t *testing.T) {
 	if err := put("again"); err != nil {
 		t.Errorf("after a start: %v", err)
 	}
-	if rev := n.Data.Index().Rev; rev != 4+headroom.Revisions {
+	if rev := n.Data.Index().Rev; rev != 4+lineage.RestoreDistance {
 		t.Errorf("the revision is %d", rev)
 	}
 }
@@ -172,5 +172,5 @@ func TestDumpIsNoticedWithoutPrivileges(t *testing.T) {
 	assert.Equal(t, revision(), 1)
 	assert.Equal(t, revision(), 1)
 	db.Dump()()
-	assert.Equal(t, revision() > headroom.Unattended, true)
+	assert.Equal(t, revision() > lineage.UnattendedDistance, true)
 }

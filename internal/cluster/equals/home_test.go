@@ -8,9 +8,9 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -69,6 +69,6 @@ func TestReadOnlyCopyWaitsForRaise(t *testing.T) {
 	assert.Equal(t, n.Store().MemberID(), 0)
 	makeWritable()
 	await.Until(t, "the server to start", func() bool { return n.Store().MemberID() != 0 })
-	assert.Equal(t, n.Data.Index().Compact > headroom.Unattended, true)
+	assert.Equal(t, n.Data.Index().Compact > lineage.UnattendedDistance, true)
 	await.Until(t, "the condition to end", func() bool { return !waits() })
 }

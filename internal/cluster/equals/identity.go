@@ -44,7 +44,7 @@ func seat(sockets []net.Addr) []byte {
 	return h.Sum(nil)[:16]
 }
 
-// claimant implements roster.Log. Its announcements never replace the entry of another running server.
+// claimant implements rosterLog. Its announcements never replace the entry of another running server.
 type claimant struct{ equals *Group }
 
 func (c claimant) Announce(ctx context.Context, self drivers.Server) (servers []drivers.Server, err error) {

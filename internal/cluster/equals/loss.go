@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/internal/lineage"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -97,7 +97,7 @@ func (e *Group) AwaitSettled(ctx context.Context) error {
 
 // await holds the condition until the loss is settled. It calls marked whenever it has found the mark in place.
 func (e *Group) await(ctx context.Context, w *loss.Detector, marked func()) error {
-	var failing reminder.Reminder
+	var failing logging.Reminder
 	err := w.Await(ctx, func(revision int64, err error) {
 		if err == nil {
 			e.conditions.Set(e.lostCondition(revision))
@@ -126,9 +126,9 @@ func (e *Group) lostCondition(revision int64) condition.Condition {
 func (e *Group) raiseAtStart(ctx context.Context) (err error) {
 	ctx = sqllog.WithCaller(ctx, mvcc.ServerItself)
 	before, now := e.store.Data.Index(), e.store.Options().Machine.Now
-	by := func() int64 { return headroom.First(headroom.Suspected, before.Rev, now()) - before.Rev }
+	by := func() int64 { return lineage.FirstRevision(lineage.CauseSuspected, before.Rev, now()) - before.Rev }
 	switch {
-	case e.db == nil && e.forgetful && headroom.Floor(now()) > 0: // without a clock, each run would get the same revisions anyway
+	case e.db == nil && e.forgetful && lineage.RevisionFloor(now()) > 0: // without a clock, each run would get the same revisions anyway
 		_, err = e.store.Data.Do(ctx, &mvcc.Bump{By: by()}, 0)
 	case e.db == nil:
 	case before.Home().Name == 0, e.seen != loss.Seen{}: // checkLoaded has compared the log with what this process remembers

@@ -15,8 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/equals"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
-	"github.com/keelson-io/keelson/internal/node/instance"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -41,14 +40,14 @@ func newSimulated(t *testing.T) *simulated {
 }
 
 // start runs a server as the command does, until stop is called or the test ends. It returns the Process that runs at the moment.
-func (db *simulated) start() (running *atomic.Pointer[process.Process], stop func()) {
+func (db *simulated) start() (running *atomic.Pointer[server.Process], stop func()) {
 	t := db.t
 	opts := db.options()
-	running = new(atomic.Pointer[process.Process])
+	running = new(atomic.Pointer[server.Process])
 	ctx, cancel := context.WithCancel(t.Context())
-	var server sync.WaitGroup
-	server.Go(func() {
-		p, err := process.Open(ctx, opts, db.host())
+	var srv sync.WaitGroup
+	srv.Go(func() {
+		p, err := server.Open(ctx, opts, db.host())
 		for p != nil {
 			last := p
 			if before := running.Swap(p); before != nil && !wait.Closed(before.Store().Ready()) && before.Store().Ready() != p.Store().Ready() {
@@ -62,7 +61,7 @@ func (db *simulated) start() (running *atomic.Pointer[process.Process], stop fun
 			t.Errorf("the server has ended: %v", err)
 		}
 	})
-	stop = func() { cancel(); server.Wait() }
+	stop = func() { cancel(); srv.Wait() }
 	t.Cleanup(stop)
 	return running, stop
 }
@@ -74,17 +73,17 @@ func (db *simulated) options() config.Options {
 	return opts
 }
 
-func (db *simulated) host() process.Host {
-	return process.Host{Logger: slog.New(slog.DiscardHandler), Connect: func(ctx context.Context) (equals.Remote, error) { return db.Open(ctx, db.client) }}
+func (db *simulated) host() server.Host {
+	return server.Host{Logger: slog.New(slog.DiscardHandler), Connect: func(ctx context.Context) (equals.Remote, error) { return db.Open(ctx, db.client) }}
 }
 
-func isReady(running *atomic.Pointer[process.Process]) bool {
+func isReady(running *atomic.Pointer[server.Process]) bool {
 	p := running.Load()
 	return p != nil && wait.Closed(p.Store().Ready())
 }
 
 // serve returns a server that is ready.
-func (db *simulated) serve() (_ *process.Process, stop func()) {
+func (db *simulated) serve() (_ *server.Process, stop func()) {
 	running, stop := db.start()
 	await.Until(db.t, "a server that is ready", func() bool { return isReady(running) })
 	return running.Load(), stop
@@ -101,7 +100,7 @@ func TestStartRemembersWhatItHasLoaded(t *testing.T) {
 		assert.OK(t, err)
 		stop()
 
-		var running atomic.Pointer[atomic.Pointer[process.Process]]
+		var running atomic.Pointer[atomic.Pointer[server.Process]]
 		var failedOver atomic.Bool
 		db.client.Seam = func(at simdb.Moment) {
 			if r := running.Load(); at == simdb.BeforeRequest && r != nil && r.Load() != nil && !failedOver.Swap(true) {
@@ -124,7 +123,7 @@ func TestStartOutlastsAnOutage(t *testing.T) {
 	t.Parallel()
 	command := func(db *simulated) { db.serve() }
 	embedded := func(db *simulated) {
-		in, err := instance.Start(db.t.Context(), db.options(), db.host())
+		in, err := server.StartInstance(db.t.Context(), db.options(), db.host())
 		assert.OK(db.t, err)
 		db.t.Cleanup(func() { assert.OK(db.t, in.Close()) })
 	}
@@ -161,7 +160,7 @@ func TestStopBetweenTwoAttemptsIsClean(t *testing.T) {
 				db := newSimulated(t)
 				ctx, stop := context.WithCancel(t.Context())
 				defer stop()
-				p, err := process.Open(ctx, db.options(), db.host())
+				p, err := server.Open(ctx, db.options(), db.host())
 				assert.OK(t, err)
 				end := begin(db.DB)
 				ended := p.Run(ctx)

@@ -16,9 +16,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/store"
 	"github.com/keelson-io/keelson/internal/protocol/equalspb"
-	"github.com/keelson-io/keelson/sqllog/roster"
+	"github.com/keelson-io/keelson/server/store"
 )
 
 const (
@@ -41,7 +40,7 @@ const (
 type reclaimer struct {
 	store         *store.Store
 	log           Remote
-	roster        *roster.Roster
+	roster        *Roster
 	scrubRequests *scrubRequests
 
 	finishing  atomic.Int32 // the number of running calls of Finish during the alarm
@@ -166,7 +165,7 @@ func (r *reclaimer) Defragment(ctx context.Context) error {
 // The servers do not connect to each other, so the request and the answer travel in their announcements. Both are positions of the log.
 // The keeper sees a request at its next announcement.
 type scrubRequests struct {
-	roster *roster.Roster
+	roster *Roster
 	// wanted is this server's open request, or 0. done is the highest request that it has served.
 	wanted, done atomic.Int64
 	// asked passes a request to serve. Its capacity is 1. A dropped request comes again with the next announcement.

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -61,7 +61,7 @@ func TestStartWaitsBehindBouncer(t *testing.T) {
 func openInBackground(t *testing.T, url string) (*testlog.Log, <-chan error) {
 	log, opened, ctx, opts := new(testlog.Log), make(chan error, 1), await.Context(t), nt.EqualOptions(t, url)
 	go func() {
-		n, err := process.Open(ctx, opts, process.Host{Logger: log.Logger(), Database: postgres.Options{Patience: time.Millisecond}})
+		n, err := server.Open(ctx, opts, server.Host{Logger: log.Logger(), Database: postgres.Options{Patience: time.Millisecond}})
 		if err == nil {
 			err = n.Close()
 		}

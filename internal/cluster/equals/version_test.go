@@ -13,8 +13,8 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/process"
 	"github.com/keelson-io/keelson/internal/protocol/equalspb"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 )
@@ -55,7 +55,7 @@ func TestStartBesideReleases(t *testing.T) {
 				})
 
 				if c.refused {
-					_, err := process.Open(t.Context(), db.options(), db.host())
+					_, err := server.Open(t.Context(), db.options(), db.host())
 					if !errors.Is(err, release.ErrTooOld) {
 						t.Fatalf("got %v", err)
 					}

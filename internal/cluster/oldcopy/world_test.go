@@ -7,11 +7,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 )
 
 // This file is the model of TestHistories. Package witness writes and reads its records, and package lineage keeps its writes.
@@ -372,7 +371,7 @@ func (w *world) fork(h *history, id uint64) {
 	h.forks = []oldcopy.Fork{{ID: 1, Recovery: w.split == recovered}}
 	e := w.configure(h)
 	if w.data |= e; w.split == recovered {
-		h.revision += headroom.Revisions
+		h.revision += lineage.RestoreDistance
 		w.recovery = e
 	} else {
 		w.forcing = e

@@ -12,8 +12,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/printable"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 )
@@ -130,7 +130,7 @@ func converse(ctx context.Context, conn *tls.Conn, address string, requests ...r
 	if err == nil {
 		err = json.NewDecoder(io.LimitReader(conn, maxMessage)).Decode(resp)
 	}
-	switch refusal := errors.New(printable.Escape(resp.Error)); {
+	switch refusal := errors.New(human.Escape(resp.Error)); {
 	case err != nil:
 		return nil, fmt.Errorf("%s: %w", address, errNoAnswer)
 	case resp.Evicted:

@@ -18,12 +18,12 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
+	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
-	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/server/selfmanage"
 )
 
 // ErrNotSetUp means that a directory has no record.
@@ -104,7 +104,7 @@ func keepIdentity(dir string, m machine.Machine) (*identity, error) {
 	}
 	key, err := EncodeKey(id.key)
 	if err == nil {
-		err = syncdir.MkdirAll(dir)
+		err = disk.MkdirAllSynced(dir)
 	}
 	if err == nil {
 		err = datadir.WriteFile(filepath.Join(dir, trust.SealFile), []byte(id.seal.String()+"\n"))
@@ -270,7 +270,7 @@ func (w *writer) writeAll(r *trust.Record) error {
 func (w *writer) writeRecord(r *trust.Record) error {
 	err := w.write(trust.RecordFile, []byte(r.Encode()+"\n"))
 	if err == nil && !w.durable {
-		if err = syncdir.Sync(w.dir); err != nil {
+		if err = disk.SyncDirectory(w.dir); err != nil {
 			err = fmt.Errorf("sync %s: %w", w.dir, err)
 		}
 	}

@@ -17,9 +17,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/server/selfmanage"
 )
 
 const (
@@ -170,7 +170,7 @@ func (k *Keeper) endingClients(r *trust.Record) (text string, names []string) {
 	var texts []string
 	add := func(c trust.Client) {
 		if ending := c.Ending(now); ending != "" {
-			texts = append(texts, fmt.Sprintf("the certificate of the client %s %s", printable.Name(c.Name), ending))
+			texts = append(texts, fmt.Sprintf("the certificate of the client %s %s", human.PrintableName(c.Name), ending))
 			names = append(names, c.Name)
 		}
 	}

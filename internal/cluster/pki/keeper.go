@@ -13,14 +13,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/server/selfmanage"
 )
 
 // checkInterval is how often a keeper looks at its files and the clock. A clock that has just been set may need a renewal at once.
@@ -75,7 +75,7 @@ type Keeper struct {
 	arrivals arrivals
 	// unreached has the KeyID of each machine to which the last exchange could not connect.
 	unreached sync.Map
-	refusals  reminder.Limit
+	refusals  logging.RateLimit
 	stop      func()
 }
 

@@ -10,11 +10,11 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
-	"github.com/keelson-io/keelson/internal/status/diagnose"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/diagnose"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/server/selfmanage"
 )
 
 // This file has the plans of the keeper's conditions.
@@ -59,7 +59,7 @@ const mostClients = 5
 
 // renewClient returns the steps that give one client a new certificate.
 func (k *Keeper) renewClient(name string) []remedy.Step {
-	client := "the client " + printable.Name(name)
+	client := "the client " + human.PrintableName(name)
 	return []remedy.Step{
 		k.command("issue a new certificate for "+client, "cert", "issue", name, "--out", "DIR"),
 		remedy.Redirect(client, "the new files in DIR").Noting("a client may need a restart to use them"),
@@ -139,7 +139,7 @@ func (k *Keeper) renewOrRevoke(names []string) remedy.Plan {
 	var renew, revoke []remedy.Step
 	for _, name := range names {
 		renew = append(renew, k.renewClient(name)...)
-		revoke = append(revoke, k.command("revoke the certificates of "+printable.Name(name), "cert", "revoke", name))
+		revoke = append(revoke, k.command("revoke the certificates of "+human.PrintableName(name), "cert", "revoke", name))
 	}
 	if len(names) > 1 {
 		return remedy.Do(renew...).OrIf("these clients are gone for good", revoke...)

@@ -16,8 +16,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/cluster/selfmanage"
 	"github.com/keelson-io/keelson/server/membership"
+	"github.com/keelson-io/keelson/server/selfmanage"
 )
 
 // State is how far a machine has left the cluster. It only advances.

@@ -19,7 +19,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 // version is that of the record's format.
@@ -319,7 +319,7 @@ func (c Client) Ending(now time.Time) string {
 	case left <= 0:
 		return "has expired"
 	case left < min(expiryNotice, c.Expires.Sub(c.Issued)/expiryPart):
-		return "expires in " + units.Roughly(left)
+		return "expires in " + human.Roughly(left)
 	}
 	return ""
 }

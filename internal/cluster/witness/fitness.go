@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/base/holdback"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
@@ -172,7 +172,7 @@ func createAtOnce(ctx context.Context, p *Place, name string) (results [racers]e
 	begun.Add(racers)
 	for i := range results {
 		hasBegun := sync.OnceFunc(begun.Done)
-		held := holdback.With(ctx, func() {
+		held := backup.WithUploadDelay(ctx, func() {
 			hasBegun()
 			<-release
 		})

@@ -10,8 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/base/holdback"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -38,7 +37,7 @@ func (s *server) CreateObject(ctx context.Context, name string, data []byte) err
 	if _, taken := s.objects.Load(name); taken && s.habit != overwrites {
 		return fs.ErrExist
 	}
-	data, _ = io.ReadAll(holdback.Body(ctx, bytes.NewReader(data)))
+	data, _ = io.ReadAll(backup.DelayedBody(ctx, bytes.NewReader(data)))
 	if _, taken := s.objects.LoadOrStore(name, data); !taken {
 		return nil
 	}

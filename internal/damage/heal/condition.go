@@ -9,10 +9,10 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/internal/base/reason"
-	"github.com/keelson-io/keelson/internal/damage"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // Check brings the condition up to date. It reads the worst entries again until one is still damaged, because another server or a

@@ -27,14 +27,14 @@ import (
 	"filippo.io/age"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/drivers/damage"
+	"github.com/keelson-io/keelson/drivers/datadir"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/contain"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/damage"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog"
 )
 
@@ -161,7 +161,7 @@ func (h *Healer) keepLocating(ctx context.Context) {
 
 // keepNote keeps the note and the condition up to date.
 func (h *Healer) keepNote(ctx context.Context) {
-	var failing reminder.Reminder
+	var failing logging.Reminder
 	failures := 0
 	update := func(ctx context.Context) (retry <-chan time.Time) {
 		h.report()

@@ -12,13 +12,12 @@ import (
 	"slices"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
+	"github.com/keelson-io/keelson/server/datastore"
 )
 
 // newSuffix ends the names of the new database and the new Raft log, until they replace the old ones.
@@ -158,7 +157,7 @@ func (p *plan) build(ctx context.Context) error {
 
 func (p *plan) buildRaftLog(ctx context.Context, database, dir string) error {
 	if parent := filepath.Dir(dir); !exists(parent) {
-		if err := owned(parent, syncdir.MkdirAllLike(parent, filepath.Dir(p.note))); err != nil {
+		if err := owned(parent, disk.MkdirAllSyncedLike(parent, filepath.Dir(p.note))); err != nil {
 			return err
 		}
 	}
@@ -198,7 +197,7 @@ func owned(path string, err error) error {
 	} else if err != nil {
 		return err
 	}
-	return syncdir.Strict(path)
+	return disk.SyncStrictly(path)
 }
 
 // The database, its journal and the Raft log cannot be replaced in one step. After a kill in between, a server could start on a new
@@ -236,7 +235,7 @@ func (f files) folders(n note) []string {
 // begin makes the folders, and writes the note.
 func (f files) begin(n note) error {
 	for _, folder := range f.folders(n) {
-		if err := errors.Join(owner.Mkdir(folder, 0o700), owned(folder, owner.Give(folder)), syncdir.Strict(filepath.Dir(folder))); err != nil {
+		if err := errors.Join(owner.Mkdir(folder, 0o700), owned(folder, owner.Give(folder)), disk.SyncStrictly(filepath.Dir(folder))); err != nil {
 			return err
 		}
 	}
@@ -255,7 +254,7 @@ func (f files) move(from, to string) error {
 	if err := disk.RenameFile(from, to); err != nil {
 		return err
 	}
-	if err := errors.Join(syncdir.Strict(filepath.Dir(to)), syncdir.Strict(filepath.Dir(from))); err != nil || f.stepped == nil {
+	if err := errors.Join(disk.SyncStrictly(filepath.Dir(to)), disk.SyncStrictly(filepath.Dir(from))); err != nil || f.stepped == nil {
 		return err
 	}
 	return f.stepped()
@@ -291,7 +290,7 @@ func (f files) exchangeDatabase(kept string) error {
 			return err
 		}
 	}
-	if err := syncdir.Strict(filepath.Dir(kept)); err != nil {
+	if err := disk.SyncStrictly(filepath.Dir(kept)); err != nil {
 		return err
 	}
 	return f.replace(datadir.BesideDatabase, f.database, kept)

@@ -16,12 +16,12 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/etcdfile"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/internal/etcdfile"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/livecopy"
@@ -243,7 +243,7 @@ func (s *store) compare(r Report) {
 			inRange := i.Outcome == Unknown && i.Key == "" && i.Revision > 0 && i.Revision <= want.rev && (i.Until == 0 || want.rev <= i.Until)
 			return inRange || i.Key == key && i.Outcome != Mended
 		})
-		if !announced || !r.Loses || rev < headroom.Revisions || r.Store.Compact != rev {
+		if !announced || !r.Loses || rev < lineage.RestoreDistance || r.Store.Compact != rev {
 			s.Errorf("key %q is %.20q of revision %d, want %.20q of %d. The store is at %d, and the report is:\n%v", key, got.value, got.rev, want.value, want.rev, rev, r)
 		}
 	}

@@ -12,10 +12,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/damage/salvage"
+	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -59,7 +59,7 @@ const unbounded = math.MaxInt64
 
 func (g *gap) has(rev int64) bool { return g.from <= rev && rev <= g.to }
 
-func entryOf(r *salvage.Row) *drivers.Entry {
+func entryOf(r *damage.SalvagedRow) *drivers.Entry {
 	return &drivers.Entry{Position: r.Position, Kind: r.Kind, Meta: r.Meta}
 }
 
@@ -298,7 +298,7 @@ func (p *plan) takeFromSource(ctx context.Context) error {
 
 // compare compares a put with the source's row of the same revision, and repairs its value. It reports whether the two are known to be
 // equal. It returns an error if they are known to differ.
-func (p *plan) compare(row *salvage.Row, kv *mvccpb.KeyValue) (bool, error) {
+func (p *plan) compare(row *damage.SalvagedRow, kv *mvccpb.KeyValue) (bool, error) {
 	r, _ := mvcc.Decode(entryOf(row)) // makeInventory has decoded it before
 	c := r.Changes[0]
 	same := c.Key == string(kv.Key) && c.Create == kv.CreateRevision && c.Count == kv.Version && c.Lease == kv.Lease && int(c.Size) == len(kv.Value)
@@ -320,7 +320,7 @@ func (p *plan) compare(row *salvage.Row, kv *mvccpb.KeyValue) (bool, error) {
 
 // fillGaps rebuilds the entries of each gap whose revisions the source has, each with one change.
 func (p *plan) fillGaps() error {
-	var added []salvage.Row
+	var added []damage.SalvagedRow
 	for _, g := range p.gaps {
 		sourceHasHistory := g.from > p.source.meta.Compact
 		contiguous := g.last-g.first+1 == g.count // otherwise the position of each revision is unknown
@@ -333,7 +333,7 @@ func (p *plan) fillGaps() error {
 		}
 		for rev := g.from; rev <= g.to; rev++ {
 			r := mvcc.NewRestorer(0, func(e drivers.Entry) error {
-				added = append(added, salvage.Row{Position: g.first + rev - g.from, Kind: e.Kind, Meta: e.Meta})
+				added = append(added, damage.SalvagedRow{Position: g.first + rev - g.from, Kind: e.Kind, Meta: e.Meta})
 				setValue(&added[len(added)-1], e.Value)
 				return nil
 			})
@@ -341,7 +341,7 @@ func (p *plan) fillGaps() error {
 				return fmt.Errorf("read the %s: %w", p.noun(), err)
 			}
 		}
-		p.say(Mended, "the %s supplies %s, beginning with revision %d", p.noun(), units.Count(g.count, "row"), g.from)
+		p.say(Mended, "the %s supplies %s, beginning with revision %d", p.noun(), human.Count(g.count, "row"), g.from)
 	}
 	p.insert(added)
 	return nil

@@ -9,20 +9,20 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
-	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/damage/salvage"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 // plan is the repaired log, before it is written.
 type plan struct {
 	files
-	db     *salvage.Database
-	raft   *salvage.RaftLog
+	db     *damage.SalvagedDatabase
+	raft   *damage.SalvagedRaftLog
 	report Report
 
-	rows []salvage.Row // ascending
+	rows []damage.SalvagedRow // ascending
 	// end is the highest position that is known to have been used. last is the end of the repaired log.
 	end  int64
 	last drivers.End
@@ -98,7 +98,7 @@ func (p *plan) describe(fault error) {
 		}
 	}
 	if bad > 0 {
-		p.say(Damaged, "%s: %s damaged or missing", p.database, units.Agree(bad, "row is", "rows are"))
+		p.say(Damaged, "%s: %s damaged or missing", p.database, human.Agree(bad, "row is", "rows are"))
 	}
 	switch {
 	case p.raft.Fault != nil:
@@ -117,7 +117,7 @@ func withoutAdvice(err error) string {
 }
 
 // hadRaftLog reports whether the store has or had a Raft log. Only a database that was written through one has marks.
-func (p *plan) hadRaftLog() bool { return p.raft.Exists || p.db.Last.Mark != salvage.Mark{} }
+func (p *plan) hadRaftLog() bool { return p.raft.Exists || p.db.Last.Mark != damage.BatchMark{} }
 
 // raftLogFits reports whether a server could go on with the Raft log, once the database is whole again.
 func (p *plan) raftLogFits() bool {
@@ -148,7 +148,7 @@ func (p *plan) takeFromRaftLog() error {
 		}
 	}
 	p.unlisted = min(p.unlisted, whole)
-	var added []salvage.Row
+	var added []damage.SalvagedRow
 	mended, replayed := 0, 0
 	for _, b := range r.Batches {
 		for _, row := range (&sqlite.Marked{Batch: b.Batch, Mark: b.Mark}).Rows(b.After) {
@@ -175,10 +175,10 @@ func (p *plan) takeFromRaftLog() error {
 		p.unlisted = 0 // no row is absent
 	}
 	if mended > 0 {
-		p.say(Mended, "the Raft log supplies %s", units.Count(mended, "row"))
+		p.say(Mended, "the Raft log supplies %s", human.Count(mended, "row"))
 	}
 	if replayed > 0 {
-		p.say(Mended, "the Raft log continues the database with %s", units.Count(replayed, "row"))
+		p.say(Mended, "the Raft log continues the database with %s", human.Count(replayed, "row"))
 	}
 	p.lostTail = !db.EndKnown
 	if p.hadRaftLog() {
@@ -193,34 +193,34 @@ func (p *plan) takeFromRaftLog() error {
 }
 
 func (p *plan) search(position int64) (int, bool) {
-	return slices.BinarySearchFunc(p.rows, position, func(r salvage.Row, position int64) int { return cmp.Compare(r.Position, position) })
+	return slices.BinarySearchFunc(p.rows, position, func(r damage.SalvagedRow, position int64) int { return cmp.Compare(r.Position, position) })
 }
 
-func (p *plan) rowAt(position int64) *salvage.Row {
+func (p *plan) rowAt(position int64) *damage.SalvagedRow {
 	if i, ok := p.search(position); ok {
 		return &p.rows[i]
 	}
 	return nil
 }
 
-func (p *plan) insert(rows []salvage.Row) {
+func (p *plan) insert(rows []damage.SalvagedRow) {
 	p.rows = append(p.rows, rows...)
-	slices.SortFunc(p.rows, func(a, b salvage.Row) int { return cmp.Compare(a.Position, b.Position) })
+	slices.SortFunc(p.rows, func(a, b damage.SalvagedRow) int { return cmp.Compare(a.Position, b.Position) })
 }
 
-func rowOf(r sqlite.Row) salvage.Row {
-	row := salvage.Row{Position: r.Position, Kind: r.Kind, Closing: r.Closing, Meta: r.Meta, Sums: r.Sums, Checked: r.Checked}
+func rowOf(r sqlite.Row) damage.SalvagedRow {
+	row := damage.SalvagedRow{Position: r.Position, Kind: r.Kind, Closing: r.Closing, Meta: r.Meta, Sums: r.Sums, Checked: r.Checked}
 	setValue(&row, r.Value)
 	return row
 }
 
 // stored is the inverse of rowOf.
-func stored(r *salvage.Row, value []byte) sqlite.Row {
+func stored(r *damage.SalvagedRow, value []byte) sqlite.Row {
 	return sqlite.Row{Position: r.Position, Kind: r.Kind, Closing: r.Closing, Meta: r.Meta, Value: value, Sums: r.Sums, Checked: r.Checked}
 }
 
 // setValue gives a row a value that is known to be right. If the row's checksum is what was damaged, the row will get new ones.
-func setValue(r *salvage.Row, value []byte) {
+func setValue(r *damage.SalvagedRow, value []byte) {
 	row := stored(r, value)
 	_, r.Checked = row.Sound()
 	r.Checked = r.Checked && row.Checked
@@ -228,7 +228,7 @@ func setValue(r *salvage.Row, value []byte) {
 }
 
 // proves reports whether a row agrees with a value from elsewhere: by its checksum, or else by its bytes.
-func proves(r *salvage.Row, value []byte) bool {
+func proves(r *damage.SalvagedRow, value []byte) bool {
 	row := stored(r, value)
 	if _, ok := row.Sound(); ok {
 		return true

@@ -12,11 +12,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/internal/backup/source"
-	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/damage/salvage"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -30,7 +29,7 @@ func (p *plan) settleLosses() (entries []drivers.Entry, _ error) {
 	p.reportGaps()
 	c := p.changesFromSource()
 	compact := p.settleBadValues(c)
-	p.rows = slices.DeleteFunc(p.rows, func(r salvage.Row) bool { return r.BadValue })
+	p.rows = slices.DeleteFunc(p.rows, func(r damage.SalvagedRow) bool { return r.BadValue })
 	emit := func(e drivers.Entry) error {
 		entries = append(entries, e)
 		return nil
@@ -90,7 +89,7 @@ func (p *plan) reportGaps() {
 		if g.to == g.from {
 			revisions = fmt.Sprintf("at revision %d", g.to)
 		}
-		lost := fmt.Sprintf("%s lost, at positions %d to %d", units.Agree(g.count, "entry is", "entries are"), g.first, g.last)
+		lost := fmt.Sprintf("%s lost, at positions %d to %d", human.Agree(g.count, "entry is", "entries are"), g.first, g.last)
 		if g.count == 1 {
 			lost = fmt.Sprintf("the entry at position %d is lost", g.first)
 		}
@@ -220,7 +219,7 @@ func (p *plan) write(r *mvcc.Restorer, c changes) (int64, error) {
 		rev = max(rev, p.source.meta.Revision)
 	}
 	// Clients may have seen revisions that are lost. Without a raise, their caches would keep keys that the store no longer has.
-	rev = headroom.First(headroom.Restored, rev, p.Machine.Now())
+	rev = lineage.FirstRevision(lineage.CauseRestored, rev, p.Machine.Now())
 	for _, key := range slices.Sorted(maps.Keys(c)) {
 		kv, old := &mvccpb.KeyValue{Key: []byte(key)}, p.ix.Get(key, p.ix.Rev)
 		if from := c[key]; from != nil {

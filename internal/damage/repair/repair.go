@@ -40,16 +40,15 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/drivers/sqlite"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/owner"
-	"github.com/keelson-io/keelson/internal/base/scratch"
-	"github.com/keelson-io/keelson/internal/node/datadir"
-	"github.com/keelson-io/keelson/internal/node/datastore"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
@@ -213,7 +212,7 @@ func (f files) checkUnchanged(ctx context.Context) (checked, error) {
 	case !exists(datadir.Journal.Beside(f.database)):
 		return check(ctx, f.database, f.raftDir)
 	}
-	dir, err := scratch.New("", "repair")
+	dir, err := disk.NewScratchDir("", "repair")
 	if err == nil {
 		defer dir.Remove()
 		path := filepath.Join(dir.Path, filepath.Base(f.database))

@@ -8,7 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 func createRed(t *testing.T) (*world, *catalog.Entry) {

@@ -25,10 +25,10 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
-	"github.com/keelson-io/keelson/internal/base/spelling"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 // Host is the host on which the service runs. Its methods must be safe for concurrent use.
@@ -149,7 +149,7 @@ func find(all *catalog.Listing, name string) (*catalog.Entry, error) {
 	if err := catalog.CheckName(name); err != nil {
 		return nil, invalid(err)
 	}
-	if meant := spelling.Closest(name, names(all)); meant != "" {
+	if meant := human.DidYouMean(name, names(all)); meant != "" {
 		return nil, status.Errorf(codes.NotFound, "there is no store %q. Did you mean %q?", name, meant)
 	}
 	return nil, status.Errorf(codes.NotFound, `there is no store %q: see "keelson store list"`, name)

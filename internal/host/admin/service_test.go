@@ -21,7 +21,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )

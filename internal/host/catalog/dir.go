@@ -16,10 +16,9 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 const (
@@ -46,7 +45,7 @@ type directory struct {
 // if another host has it open.
 func OpenDir(dir string) (Catalog, error) {
 	d := &directory{path: filepath.Join(dir, datadir.Catalog), sums: map[string][sha256.Size]byte{}}
-	err := syncdir.MkdirAll(d.path)
+	err := disk.MkdirAllSynced(d.path)
 	if err == nil {
 		d.lock, err = os.OpenFile(filepath.Join(d.path, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	}
@@ -70,7 +69,7 @@ func OpenDir(dir string) (Catalog, error) {
 
 func (d *directory) load() error {
 	// A host that was killed may have left a rename that is not durable yet.
-	if err := syncdir.Strict(d.path); err != nil {
+	if err := disk.SyncStrictly(d.path); err != nil {
 		return err
 	}
 	names, err := d.names()
@@ -138,7 +137,7 @@ func (d *directory) Update(ctx context.Context, name string, change func(*Listin
 		d.listing.Store(l)
 	}
 	// Sync also without a change: the caller may be repeating a change whose sync failed.
-	if err := syncdir.Strict(d.path); err != nil {
+	if err := disk.SyncStrictly(d.path); err != nil {
 		return nil, fmt.Errorf("writing the catalog: %w", err)
 	}
 	d.fillReserve()
@@ -246,7 +245,7 @@ func (d *directory) hold(names []string) error {
 		if next != seen {
 			d.listing.Store(l.With(name, next)) // the hold counts even if the disk refuses it
 		}
-		if err := errors.Join(d.write(name, next), syncdir.Strict(d.path)); err != nil {
+		if err := errors.Join(d.write(name, next), disk.SyncStrictly(d.path)); err != nil {
 			return err
 		}
 	}

@@ -15,8 +15,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/node/datastore/pgclient"
 )
 
 // The one row of catalog is the lock of all changes. Each change gives that row and the entry a new version and a random stamp.

@@ -30,11 +30,11 @@ import (
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
-	"github.com/keelson-io/keelson/internal/status/remedy"
 	"github.com/keelson-io/keelson/internal/status/top"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/history/historypb"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // DefaultTimeout is the default of Options.Timeout.

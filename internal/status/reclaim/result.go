@@ -13,14 +13,12 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/keelson-io/keelson/internal/base/printable"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/base/reason"
-	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/base/units"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/health"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // Result says what a run has done, or what a dry run would do. Scripts read its JSON.
@@ -106,11 +104,11 @@ func (r *Result) String() string {
 			lines = append(lines, "  "+line)
 		}
 	}
-	return printable.Escape(strings.Join(lines, "\n"))
+	return human.Escape(strings.Join(lines, "\n"))
 }
 
 func (r *Result) compactionText() string {
-	verb, usual := "Compacted", units.Roughly(spared[0])
+	verb, usual := "Compacted", human.Roughly(spared[0])
 	if r.DryRun {
 		verb = "Would compact"
 	}
@@ -127,7 +125,7 @@ func (r *Result) compactionText() string {
 	if kept == spared[0] {
 		return fmt.Sprintf("%s Watchers keep the last %s.", text, usual)
 	} else if kept > 0 {
-		left = "only " + units.Roughly(kept)
+		left = "only " + human.Roughly(kept)
 	}
 	return fmt.Sprintf("%s The history of the last %s was too large, so %s is left.\nA watcher that is further behind must list again.", text, usual, left)
 }
@@ -172,7 +170,7 @@ func (r *run) fail(step string, err error) {
 		r.add(Problem{Text: "Could not " + step + ": the disk is full"}, health.Reclaim("", remedy.FreeSpace("the database that is full")))
 		return
 	}
-	r.add(Problem{Text: "Could not " + step + ": " + rpctext.Plain(err.Error())},
+	r.add(Problem{Text: "Could not " + step + ": " + reason.PlainText(err.Error())},
 		health.Reclaim("", remedy.Call("find the cause", "keelson", "status"), remedy.Correct("that cause")))
 }
 
@@ -186,7 +184,7 @@ func (r *run) plan(ctx context.Context) {
 		r.note("Old versions take %s, and the live keys %s.", size(r.now.leader().OldBytes), size(r.now.leader().LiveBytes))
 	}
 	if r.opts.UpTo == 0 && r.now.needsCompaction() {
-		r.note("If that is not enough, it would compact the last %s too.", units.Roughly(spared[0]))
+		r.note("If that is not enough, it would compact the last %s too.", human.Roughly(spared[0]))
 	}
 	alarmed := len(r.now.alarms(pb.AlarmType_NOSPACE)) > 0
 	r.result.Disarmed = alarmed && !r.now.any(func(m member) bool { return !m.roomAt(m.LiveBytes) })
@@ -253,8 +251,8 @@ func (r *run) full(ctx context.Context, m member, name condition.Name) (Problem,
 		return p, raise.Or(byDeleting(showSizes, "those prefixes"))
 	}
 	prefix := string(row.Group.GetPrefix())
-	p.Prefix = printable.Name(prefix)
-	p.Text += fmt.Sprintf(". The live keys take %s, and %s has %s in %s", size(m.LiveBytes), p.Prefix, size(row.Amount.GetBytes()), units.Count(row.Amount.GetKeys(), "key"))
+	p.Prefix = human.PrintableName(prefix)
+	p.Text += fmt.Sprintf(". The live keys take %s, and %s has %s in %s", size(m.LiveBytes), p.Prefix, size(row.Amount.GetBytes()), human.Count(row.Amount.GetKeys(), "key"))
 	words := []string{"keelson", "del", "--dry-run"}
 	if row.Group.GetKind() != usagepb.KeyGroup_KIND_KEY {
 		words = append(words, "--prefix")
@@ -334,12 +332,12 @@ func (r *run) describe() {
 			remedy.Do(remedy.Call("see how to replace that member", "keelson", "status")))
 	}
 	for _, m := range r.now.learners {
-		r.note("The learner %s cannot be defragmented. It shrinks its file by itself.", printable.Name(m.name))
+		r.note("The learner %s cannot be defragmented. It shrinks its file by itself.", human.PrintableName(m.name))
 	}
 	if r.ageError != nil && r.result.Compaction == nil {
 		r.fail("tell which history is old enough to compact", r.ageError)
 	} else if r.ageError != nil {
-		r.note("The server could not tell the age of its history: %s.", rpctext.Plain(r.ageError.Error()))
+		r.note("The server could not tell the age of its history: %s.", reason.PlainText(r.ageError.Error()))
 	}
 	r.describeHistory()
 }

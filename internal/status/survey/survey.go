@@ -13,10 +13,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/cluster/picture"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/look"
-	"github.com/keelson-io/keelson/internal/status/picture"
 	"github.com/keelson-io/keelson/internal/status/top"
 )
 
@@ -25,7 +24,7 @@ const Patience = 5 * time.Second
 
 // Begin returns the evidence that a command has of its own machine.
 func Begin(on machine.Machine) *picture.Evidence {
-	return &picture.Evidence{Now: on.Now(), Addresses: look.Addresses(on)}
+	return &picture.Evidence{Now: on.Now(), Addresses: picture.OwnAddresses(on)}
 }
 
 // AsClient adds the answers of the servers at their client ports. It fails if none answers.
@@ -48,7 +47,7 @@ func AsMachine(ctx context.Context, e *picture.Evidence, dir *pki.Dir, within ti
 	ctx, cancel := context.WithTimeout(ctx, within+max(within, Patience))
 	defer cancel()
 	e.Own = &picture.View{Observer: dir.Self().Name}
-	for _, r := range look.Recorded(ctx, dir.System(), dir, dir.Machines(), pki.Question{ProveMS: within.Milliseconds()}) {
+	for _, r := range picture.LookAtRecorded(ctx, dir.System(), dir, dir.Machines(), pki.Question{ProveMS: within.Milliseconds()}) {
 		e.Own.Others = append(e.Own.Others, r.Observation)
 		if o := new(usagepb.OverviewResponse); len(r.Overview) > 0 && proto.Unmarshal(r.Overview, o) == nil {
 			e.Overviews = append(e.Overviews, o)

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 func three() network { return network{"s1": healthy(1, 3), "s2": healthy(2, 3), "s3": healthy(3, 3)} }

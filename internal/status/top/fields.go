@@ -11,7 +11,7 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/keelson-io/keelson/internal/kube/kubeobject"
+	"github.com/keelson-io/keelson/internal/kube"
 )
 
 const (
@@ -31,7 +31,7 @@ func changingFields(ctx context.Context, versions [][]byte, decode Decoder) (fie
 	switch {
 	case len(versions) < 2:
 		return nil, "no earlier version is left to compare"
-	case kubeobject.Encrypted(versions[0]):
+	case kube.Encrypted(versions[0]):
 		return nil, "the value is encrypted"
 	case !slices.ContainsFunc(versions, func(v []byte) bool { return !bytes.Equal(v, versions[0]) }):
 		return nil, "the same value is written again"
@@ -78,8 +78,8 @@ func parseAll(ctx context.Context, versions [][]byte, decode Decoder) (objects [
 
 // parse returns the fields of a value, or nil.
 func parse(ctx context.Context, value []byte, decode Decoder) map[string]any {
-	o := kubeobject.Open(value)
-	if o.Form != kubeobject.Protobuf || decode == nil {
+	o := kube.OpenObject(value)
+	if o.Form != kube.Protobuf || decode == nil {
 		return o.Fields()
 	}
 	text, err := decode(ctx, o.Plain)
@@ -89,7 +89,7 @@ func parse(ctx context.Context, value []byte, decode Decoder) map[string]any {
 	if value, err = yaml.YAMLToJSON([]byte(text)); err != nil {
 		return nil
 	}
-	return kubeobject.Open(value).Fields()
+	return kube.OpenObject(value).Fields()
 }
 
 // compare adds the paths at which a and b differ to changed. The items of a list share one path, which ends in [].

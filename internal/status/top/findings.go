@@ -14,15 +14,14 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/base/units"
-	"github.com/keelson-io/keelson/internal/kube/keyspace"
+	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/kube"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/history/historypb"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // The thresholds of the findings that are no conditions.
@@ -332,7 +331,7 @@ func (e *evidence) fullPrefixes() {
 			case share(use.GetBytes(), limits.GetBytes()) >= health.NearlyFull:
 				has = formatBytes(use.GetBytes()) + " of " + formatBytes(limits.GetBytes())
 			case share(use.GetKeys(), limits.GetKeys()) >= health.NearlyFull && !limits.GetExact():
-				has = fmt.Sprintf("%d of %s", use.GetKeys(), units.Count(limits.GetKeys(), "key"))
+				has = fmt.Sprintf("%d of %s", use.GetKeys(), human.Count(limits.GetKeys(), "key"))
 			default:
 				continue
 			}
@@ -356,7 +355,7 @@ type suggestion struct {
 
 // vital reports whether a quota of this key or prefix could stop Kubernetes, because no reserve would apply.
 func vital(prefix Name) bool {
-	_, ok := keyspace.ReserveOf(string(prefix))
+	_, ok := kube.ReserveOf(string(prefix))
 	return ok
 }
 
@@ -385,7 +384,7 @@ func (e *evidence) quotaCommand(prefix Name, s suggestion) string {
 		if l.flag == "--keys" {
 			text = strconv.FormatInt(int64(l.new), 10)
 		}
-		rounded, _ := units.ParseSize(text)
+		rounded, _ := human.ParseSize(text)
 		switch {
 		case l.new > 0 && l.old > 0 && l.old <= rounded:
 			return ""
@@ -412,7 +411,7 @@ func roundSize(n float64) string {
 // passage is some prose, and the command to which it leads. Both are safe to print.
 type passage struct{ text, command string }
 
-func oneLine(text string) string { return printable.Escape(strings.ReplaceAll(text, "\n", " ")) }
+func oneLine(text string) string { return human.Escape(strings.ReplaceAll(text, "\n", " ")) }
 
 // mainCommand returns the command for a finding's JSON: the plan's released command, or else one that accepts a loss.
 // A script may run it without reading the ways.

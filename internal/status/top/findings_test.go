@@ -6,12 +6,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/protocol/quotapb"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/health"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 func TestFindings(t *testing.T) {
@@ -165,7 +165,7 @@ func TestCommandSurvivesTheShell(t *testing.T) {
 func TestRoundSize(t *testing.T) {
 	for n, want := range map[float64]string{0: "1kB", 1001: "2kB", 12_300: "13kB", 999_999: "1MB", 1e6: "1MB", 1_234_000: "1.3MB", 4.01e9: "4.1GB"} {
 		got := roundSize(n)
-		if size, err := units.ParseSize(got); got != want || err != nil || float64(size) < n {
+		if size, err := human.ParseSize(got); got != want || err != nil || float64(size) < n {
 			t.Errorf("%v: got %s, which parses as %d with error %v; want %s", n, got, size, err, want)
 		}
 	}

@@ -25,7 +25,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 // Report is what all servers of a store have said at one moment. Its JSON form is the output of "keelson top --json".

@@ -18,13 +18,13 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/prototext"
 
-	"github.com/keelson-io/keelson/internal/base/rpctext"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/sizepb"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/health"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/health"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // Conn is a connection to one server.
@@ -248,7 +248,7 @@ func indexOf(answers []*answer, member uint64) int {
 func nameOf(name string, member uint64) Name { return Name(health.ServerName(name, member)) }
 
 func errorText(err error) Name {
-	return Name(strings.ReplaceAll(rpctext.Plain(err.Error()), "\n", "; "))
+	return Name(strings.ReplaceAll(reason.PlainText(err.Error()), "\n", "; "))
 }
 
 // inParallel calls f for all items at once, and returns the results in their order.

@@ -11,13 +11,12 @@ import (
 
 	"github.com/gdamore/tcell/v3"
 
-	"github.com/keelson-io/keelson/internal/base/printable"
-	"github.com/keelson-io/keelson/internal/base/rpctext"
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // firstSample is the time over which the first report measures its rates.
@@ -151,8 +150,8 @@ func (r *StoresReport) head() []line {
 			}
 		}
 	}
-	return append([]line{{text: fmt.Sprintf("%s has loaded %d of %s: %s, %s, %s writes/s", r.Machine, len(r.Stores), units.Count(r.Total, "store"),
-		formatBytes(sum.Bytes), units.Count(sum.Connections, "connection"), formatRate(sum.Writes))}}, problems...)
+	return append([]line{{text: fmt.Sprintf("%s has loaded %d of %s: %s, %s, %s writes/s", r.Machine, len(r.Stores), human.Count(r.Total, "store"),
+		formatBytes(sum.Bytes), human.Count(sum.Connections, "connection"), formatRate(sum.Writes))}}, problems...)
 }
 
 // table returns an empty line, a heading, and the first rows in one order.
@@ -243,7 +242,7 @@ func (c HostCondition) Lines() []string {
 
 // String returns the lines, with the name of the store.
 func (c HostCondition) String() string {
-	return cmp.Or(printable.Escape(c.Store), "The host") + " has " + strings.Join(c.Lines(), "\n  ")
+	return cmp.Or(human.Escape(c.Store), "The host") + " has " + strings.Join(c.Lines(), "\n  ")
 }
 
 // conditionLines leaves advice to keelson status.
@@ -306,7 +305,7 @@ func (v storesView) lines(height, limit int) []line {
 		lines = append(lines[:room:room], line{fmt.Sprintf("%d more lines of problems: see --once", len(lines)-room), roleProblem})
 	}
 	if v.err != nil {
-		lines = append(lines, line{"These figures are stale: " + Name(rpctext.Plain(v.err.Error())).String(), roleProblem})
+		lines = append(lines, line{"These figures are stale: " + Name(reason.PlainText(v.err.Error())).String(), roleProblem})
 	}
 	lines = append(lines, line{text: "1 size   2 writes   3 connections   q quit"})
 	return append(lines, v.report.table(storeOrders[v.order], cmp.Or(limit, height))...)

@@ -11,7 +11,7 @@ import (
 
 	"github.com/clipperhouse/displaywidth"
 
-	"github.com/keelson-io/keelson/internal/base/units"
+	"github.com/keelson-io/keelson/internal/base/human"
 )
 
 // Window is the size of a terminal, in cells. 0 means no limit.
@@ -299,14 +299,14 @@ func spaceTable(s Space) table {
 	if s.Prefix != "" {
 		t.heading.name += " in " + s.Prefix.String()
 	}
-	t.heading.tail = fmt.Sprintf("(all: %s, %s, %s old)", units.Count(s.Keys, "key"), formatBytes(s.Bytes), formatBytes(s.OldBytes))
+	t.heading.tail = fmt.Sprintf("(all: %s, %s, %s old)", human.Count(s.Keys, "key"), formatBytes(s.Bytes), formatBytes(s.OldBytes))
 	rest := s
 	for _, c := range s.Children {
 		t.rows = append(t.rows, row{figures: fmt.Sprintf(format, c.Keys, formatBytes(c.Bytes), formatBytes(c.OldBytes)), name: prefixText(c.Prefix)})
 		rest.Keys, rest.Bytes, rest.OldBytes = rest.Keys-c.Keys, rest.Bytes-c.Bytes, rest.OldBytes-c.OldBytes
 	}
 	if s.More > 0 {
-		t.rows = append(t.rows, row{figures: fmt.Sprintf(format, rest.Keys, formatBytes(rest.Bytes), formatBytes(rest.OldBytes)), name: "(" + units.Count(s.More, "smaller one") + ")"})
+		t.rows = append(t.rows, row{figures: fmt.Sprintf(format, rest.Keys, formatBytes(rest.Bytes), formatBytes(rest.OldBytes)), name: "(" + human.Count(s.More, "smaller one") + ")"})
 	}
 	return t
 }

@@ -15,8 +15,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/etcdfile"
-	mover "github.com/keelson-io/keelson/migrate"
+	"github.com/keelson-io/keelson/internal/etcdfile"
+	mover "github.com/keelson-io/keelson/internal/migrate"
 	"github.com/keelson-io/keelson/test/kit/await"
 )
 

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/internal/testing/testseed"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/launch"

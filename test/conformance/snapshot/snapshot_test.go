@@ -18,7 +18,7 @@ import (
 	"golang.org/x/crypto/bcrypt"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/etcdfile"
+	"github.com/keelson-io/keelson/internal/etcdfile"
 )
 
 func open(t *testing.T, path string) *etcdfile.File {

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/node/datadir"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/launch"

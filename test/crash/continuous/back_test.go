@@ -16,7 +16,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/kit/s3"
@@ -189,7 +189,7 @@ func TestBackupsKnowBetter(t *testing.T) {
 			s.pasteRemedy(srv, `keelson backup accept [^"]*?--timeline`)
 			s.pasteRemedy(srv, `keelson backup accept [^"]*?--snapshot`)
 			s.awaitConditions(srv, 0)
-			if now := s.raisedRevision(srv); now-raised >= headroom.Unattended {
+			if now := s.raisedRevision(srv); now-raised >= lineage.UnattendedDistance {
 				t.Errorf("the store was raised again, from %d to %d", raised, now)
 			}
 		})
@@ -204,7 +204,7 @@ func (s setback) raisedRevision(srv *server) (revision int64) {
 		revision = resp.GetHeader().GetRevision()
 		return err
 	})
-	if revision < headroom.Unattended {
+	if revision < lineage.UnattendedDistance {
 		s.t.Errorf("the store has gone back, and stays at revision %d", revision)
 	}
 	return revision

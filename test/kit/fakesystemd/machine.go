@@ -11,8 +11,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/cli/installed"
+	"github.com/keelson-io/keelson/cmd/cli/command"
+	"github.com/keelson-io/keelson/cmd/cli/installed"
 )
 
 // Hostname is the name that the unit gives to the server.

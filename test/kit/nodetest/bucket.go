@@ -6,8 +6,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/backup/destination"
+	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // buckets has the client for each name that Bucket has made up.

@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/node/store"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -24,7 +24,7 @@ import (
 
 // Node is a server, with the parts that tests look at.
 type Node struct {
-	*process.Process
+	*server.Process
 	Data  *sqllog.Store
 	Group store.Group
 }
@@ -35,7 +35,7 @@ func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node,
 	if opts.BcryptCost == config.Default().BcryptCost {
 		opts.BcryptCost = 4
 	}
-	p, err := process.Open(ctx, opts, process.Host{Logger: logger, OwnsProcess: true})
+	p, err := server.Open(ctx, opts, server.Host{Logger: logger, OwnsProcess: true})
 	if err != nil {
 		return nil, err
 	}

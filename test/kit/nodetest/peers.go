@@ -16,8 +16,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/node/process"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -119,12 +119,12 @@ func (s *Site) StartWith(i int, more ...string) {
 	}, s.Flags, more)})
 	assert.OK(s.t, err)
 	s.Logs[i] = new(testlog.Log)
-	host := process.Host{Logger: s.Logs[i].Logger()}
+	host := server.Host{Logger: s.Logs[i].Logger()}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		p, err := process.Open(ctx, opts, host)
+		p, err := server.Open(ctx, opts, host)
 		for p != nil {
 			last := p
 			p, err = last.Next(ctx, runUntilFault(ctx, last, s.faults[i]))
@@ -140,7 +140,7 @@ func (s *Site) StartWith(i int, more ...string) {
 // Fail ends a server's run as if it had met the error. It does not wait.
 func (s *Site) Fail(i int, err error) { s.faults[i] <- err }
 
-func runUntilFault(ctx context.Context, p *process.Process, faults <-chan error) error {
+func runUntilFault(ctx context.Context, p *server.Process, faults <-chan error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	ended := make(chan error, 1)

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // Hand does a step on one machine. The machine is "" for a step that can be done anywhere, and may be remedy.AllServers.

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // parsed has the shapes of the commands that Parses has tried.

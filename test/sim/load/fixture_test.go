@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/sim/simnet"
@@ -73,7 +73,7 @@ func startCluster(t *testing.T, size int, dialing ...grpc.DialOption) *cluster {
 }
 
 func serve(ctx context.Context, opts config.Options) error {
-	node, err := process.Open(ctx, opts, process.Host{Logger: slog.New(slog.DiscardHandler)})
+	node, err := server.Open(ctx, opts, server.Host{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return err
 	}

@@ -15,10 +15,10 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/cmd/cli"
+	"github.com/keelson-io/keelson/cmd/cli/command"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/cli"
-	"github.com/keelson-io/keelson/internal/cli/command"
-	"github.com/keelson-io/keelson/internal/node/process"
+	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/conformance/history"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -77,7 +77,7 @@ func (s *site) start(dir string) (stop func()) {
 		"--backup-continuous=10s", "--backup-keep-for=" + keepFor.String(),
 	}, s.flags...)})
 	assert.OK(t, err)
-	p, err := process.Open(t.Context(), opts, process.Host{Logger: slog.New(slog.DiscardHandler)})
+	p, err := server.Open(t.Context(), opts, server.Host{Logger: slog.New(slog.DiscardHandler)})
 	assert.OK(t, err)
 	n := &nt.Node{Process: p}
 	stop = nt.Run(t, n)

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/backup"
+	"github.com/keelson-io/keelson/internal/backup"
 )
 
 // Bucket is one bucket, and the http.Handler that serves it. URLs have the bucket's name in the path.

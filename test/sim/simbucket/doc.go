@@ -8,7 +8,7 @@
 //
 // FILE holds [Credentials]. With that flag the client asks no other source for credentials, and needs no environment. Add
 // --backup-s3-region=us-east-1 to save the requests for the bucket's location. The client dials through config.Options.Machine in a
-// server, and through command.Program.Machine in a command. The program must import internal/backup/destination/s3, as internal/cli does.
+// server, and through command.Program.Machine in a command. The program must import internal/destination/s3, as cmd/cli does.
 //
 // # Invariants
 //

@@ -12,8 +12,6 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/mounts"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
 )
 
 // filled returns a sector for each letter.
@@ -64,7 +62,7 @@ func newRig(t *testing.T, seed uint64) *rig {
 func (r *rig) at(name string) string    { return filepath.Join(r.Dir(), name) }
 func (r *rig) write(letters string)     { must(r.f.WriteAt(filled(letters), 0)) }
 func (r *rig) put(name, letters string) { check(os.WriteFile(r.at(name), filled(letters), 0o600)) }
-func (r *rig) sync(name string)         { check(syncdir.Strict(r.at(name))) }
+func (r *rig) sync(name string)         { check(disk.SyncStrictly(r.at(name))) }
 func (r *rig) rename(from, to string)   { check(os.Rename(r.at(from), r.at(to))) }
 
 func (r *rig) crash(how Loss) {
@@ -165,14 +163,14 @@ func TestFullDisk(t *testing.T) {
 	}
 	r.write("cc")
 	r.put("g", "d")
-	for _, err := range []error{r.f.Allocate(blockBytes), syncdir.Strict(r.at("g"))} {
+	for _, err := range []error{r.f.Allocate(blockBytes), disk.SyncStrictly(r.at("g"))} {
 		if !errors.Is(err, syscall.ENOSPC) {
 			t.Errorf("got %v, want ENOSPC", err)
 		}
 	}
 	check(os.Remove(r.at("f")))
 	r.crash(Kill)
-	if free, _, err := mounts.Room(r.Dir()); free != sectorBytes+100 || err != nil {
+	if free, _, err := disk.Room(r.Dir()); free != sectorBytes+100 || err != nil {
 		t.Errorf("Room = %d, %v", free, err)
 	}
 }

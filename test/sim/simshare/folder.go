@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/backup"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
+	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/base/disk"
 )
 
 // Folder is a direct view of a part of the share, without faults. It implements backup.Target, and shares no code with package backup.
@@ -91,7 +91,7 @@ func (f *Folder) RemoveObject(_ context.Context, name string) error {
 	if err := os.RemoveAll(file); err != nil {
 		return err
 	}
-	return syncdir.Sync(filepath.Dir(file))
+	return disk.SyncDirectory(filepath.Dir(file))
 }
 
 // Removed returns the sizes of all whole files that the folder has had and that are gone, by name.
@@ -114,7 +114,7 @@ func (f *Folder) Removed() map[string]int64 {
 func (f *Folder) WriteBack() error {
 	return filepath.WalkDir(f.path(""), func(name string, e fs.DirEntry, err error) error {
 		if err == nil && e.IsDir() {
-			err = syncdir.Sync(name)
+			err = disk.SyncDirectory(name)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil

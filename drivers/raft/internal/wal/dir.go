@@ -8,9 +8,8 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // Suffixes of the temporary directories next to the log.
@@ -142,7 +141,7 @@ func recoverDirs(o Options) error {
 			return fmt.Errorf("put the Raft log back: %w", classify(err))
 		}
 	}
-	if err := syncdir.Strict(filepath.Dir(o.Dir)); err != nil {
+	if err := disk.SyncStrictly(filepath.Dir(o.Dir)); err != nil {
 		return fmt.Errorf("sync the parent directory of the Raft log: %w", classify(err))
 	}
 	removeLeftover(o, o.Dir+oldSuffix)

@@ -13,9 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // Read is the first half of opening a log, and Repair is the second. The comments of this package call both together Open.
@@ -321,7 +320,7 @@ func (r *recovery) finish(w *WAL) error {
 	if err := rewrite(last.f, t.unproven, t.end-int64(len(t.unproven))); err != nil {
 		return fmt.Errorf("rewrite the end: %w", err)
 	}
-	if err := syncdir.Strict(o.Dir); err != nil {
+	if err := disk.SyncStrictly(o.Dir); err != nil {
 		return fmt.Errorf("sync the directory: %w", err)
 	}
 	for _, name := range r.temps {

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/damage/salvage"
+	"github.com/keelson-io/keelson/drivers/damage"
 )
 
 // Salvaged is what the valid frames of a damaged log say.
@@ -224,7 +224,7 @@ func (s seal) carve(data []byte) (frames []frame) {
 
 // repairBit looks for one bit that makes the frame at off valid, and flips it in data.
 func (s seal) repairBit(data []byte, off int64) (frame, bool) {
-	b := data[off:min(off+salvage.MendBytes, int64(len(data)))]
+	b := data[off:min(off+damage.MendBytes, int64(len(data)))]
 	size := frameHeader
 	if n := frameSize(uint64(binary.LittleEndian.Uint32(b[8:]))); n <= int64(len(b)) {
 		size = int(n)

@@ -13,9 +13,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/base/syncdir"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 const (
@@ -122,7 +121,7 @@ func (im image) make(files opener, dir string, allocate int64, reuse string) (*s
 		return nil, err
 	}
 	if err = disk.RenameFile(temp, path); err == nil {
-		err = syncdir.Strict(dir)
+		err = disk.SyncStrictly(dir)
 	}
 	if err == nil {
 		return newSegment(im.header, path, f), nil
@@ -139,7 +138,7 @@ func (im image) make(files opener, dir string, allocate int64, reuse string) (*s
 // exist, so a sync changes no metadata. On most file systems a sync then costs one disk write instead of two or three.
 func (im image) overwrite(files opener, dir, spare string) (file, error) {
 	// The file's rename must be durable before its content changes. Otherwise a crash could leave the new content under the old name.
-	if err := syncdir.Strict(dir); err != nil {
+	if err := disk.SyncStrictly(dir); err != nil {
 		return nil, err
 	}
 	f, err := files.open(spare)
@@ -191,7 +190,7 @@ func unmake(dir, path, temp string) error {
 	if err != nil {
 		return err
 	}
-	return syncdir.Strict(dir)
+	return disk.SyncStrictly(dir)
 }
 
 // readAll reads a whole segment. It reuses buf if that is large enough.

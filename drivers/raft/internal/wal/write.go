@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/disk"
-	"github.com/keelson-io/keelson/internal/node/datadir"
 )
 
 // maxPending limits the unsynced bytes. They stay in memory, because they must be written again if an fsync fails.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/keelson-io/keelson/embed/kine/drivers"
 	"github.com/keelson-io/keelson/embed/kine/drivers/generic"
-	"github.com/keelson-io/keelson/internal/move/kine/kinetable"
+	"github.com/keelson-io/keelson/internal/kine/kinetable"
 )
 
 // DefaultParams is the query that kine appends to the path of its default file. Keelson accepts these parameters, and ignores them.

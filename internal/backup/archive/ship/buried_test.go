@@ -13,9 +13,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -330,7 +330,7 @@ func TestRaisedRevisionHidesNoBuriedWrites(t *testing.T) {
 		s.stop()
 		w.place.away.Store(true)
 		s = old.start(true)
-		s.do(&mvcc.Bump{By: headroom.Revisions})
+		s.do(&mvcc.Bump{By: lineage.RestoreDistance})
 		s.pressed.Store(true)
 		for range 3 {
 			s.churn(10, 10*time.Second)

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/status/condition"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 // The restore of a drill names a timeline. That accepts a loss for the drill's store, and not for production.

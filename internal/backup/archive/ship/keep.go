@@ -10,11 +10,11 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/base/walltime"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -34,7 +34,7 @@ const (
 // keeper does the upkeep of the place: it lists, takes bases, merges and removes. Only its own goroutine uses its fields.
 type keeper struct {
 	*Shipper
-	reminder reminder.Reminder
+	reminder logging.Reminder
 	clock    clock
 	// objects is the number of objects in the last listing.
 	objects int

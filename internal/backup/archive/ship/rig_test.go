@@ -18,13 +18,12 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
-	"github.com/keelson-io/keelson/internal/status/condition"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -426,7 +425,7 @@ func (w *world) accept() {
 func (w *world) restored(timeline string) *world {
 	store := w.place.store(w.t)
 	v := got(w.open(archive.Moment{Timeline: timeline}))
-	ix, rev := got(v.Index(w.t.Context())), store.Revision()+headroom.Revisions
+	ix, rev := got(v.Index(w.t.Context())), store.Revision()+lineage.RestoreDistance
 	batch := &drivers.Batch{ID: drivers.BatchID{byte(rev)}, Time: time.Now()}
 	r := mvcc.NewRestorer(rev, func(e drivers.Entry) error {
 		batch.Entries = append(batch.Entries, e)

@@ -13,16 +13,15 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/backup"
 	"github.com/keelson-io/keelson/drivers"
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/machine"
-	"github.com/keelson-io/keelson/internal/base/memlimit"
-	"github.com/keelson-io/keelson/internal/base/reminder"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/status/condition"
-	"github.com/keelson-io/keelson/internal/status/remedy"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -213,7 +212,7 @@ func New(opts Options, logger *slog.Logger) *Shipper {
 		holding: make(chan struct{}, 1),
 		flushes: make(chan request), rebases: make(chan request), standbys: make(chan request), listings: make(chan *Listing, 1),
 		round:  roundOf(opts.Interval),
-		tuning: tuning{archive.PieceBytes, int64(memlimit.Scaled(archive.ObjectBytes)), 32, 2 << 20, 64 << 20},
+		tuning: tuning{archive.PieceBytes, int64(machine.ScaledToMemory(archive.ObjectBytes)), 32, 2 << 20, 64 << 20},
 		state:  state{safeAt: time.Now()},
 	}
 }
@@ -356,7 +355,7 @@ func (s *Shipper) note(ctx context.Context, t *archive.Timeline, o *archive.Obje
 }
 
 // failed counts and logs a failure.
-func (s *Shipper) failed(r *reminder.Reminder, message string, err error) {
+func (s *Shipper) failed(r *logging.Reminder, message string, err error) {
 	s.update(func(st *state) { st.failures++ })
 	// Each attempt has an object with a new name, but that makes no new reason.
 	reason := slices.DeleteFunc(strings.Fields(err.Error()), func(word string) bool { return strings.Contains(word, "/") })

@@ -12,7 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/base/reminder"
+	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -37,7 +37,7 @@ var errCorrupt = errors.New("this server has a CORRUPT alarm, so its data is not
 type uploader struct {
 	*Shipper
 	packer   *archive.Packer // made at the first upload
-	reminder reminder.Reminder
+	reminder logging.Reminder
 	failures int                // in a row
 	wasted   time.Duration      // how long the last step took, if it ended at a damaged value
 	stepped  time.Time          // when the last step ended

@@ -26,7 +26,6 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -335,7 +334,7 @@ func plan(ix *mvcc.Index, seen int64, now time.Time) Accepted {
 	case a.Seen > 0 && a.Standby:
 		a.Revision = a.Kept
 	case a.Seen > 0:
-		a.Revision = headroom.First(headroom.Restored, max(a.Kept, a.Seen), now)
+		a.Revision = lineage.FirstRevision(lineage.CauseRestored, max(a.Kept, a.Seen), now)
 	}
 	return a
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/lineage"
-	"github.com/keelson-io/keelson/internal/lineage/headroom"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 	"github.com/keelson-io/keelson/test/kit/simtime"
@@ -84,7 +83,7 @@ func TestMarkIfLost(t *testing.T) {
 			if a != previewed {
 				t.Errorf("got %+v after the preview %+v", a, previewed)
 			}
-			if c.want == 0 && (a.Revision != 0 || ix.End != end) || c.want > 0 && (ix.Rev < c.want+headroom.Revisions || ix.Compact != ix.Rev) {
+			if c.want == 0 && (a.Revision != 0 || ix.End != end) || c.want > 0 && (ix.Rev < c.want+lineage.RestoreDistance || ix.Compact != ix.Rev) {
 				t.Errorf("%+v: revision %d, compacted at %d", a, ix.Rev, ix.Compact)
 			}
 			if d.markIfLost(seen) != 0 || Check(d.index().Alarms()) != nil {
@@ -104,7 +103,7 @@ func TestAcceptTakesTheHighestMarkAndLeavesOtherAlarms(t *testing.T) {
 	}
 	d.markIfLost(low)
 	d.markIfLost(high)
-	if a := must(Accept(t.Context(), d.Open(), 0, time.Time{})); a.Revision != high.Revision+headroom.Revisions || len(d.index().Alarms()) != 1 {
+	if a := must(Accept(t.Context(), d.Open(), 0, time.Time{})); a.Revision != high.Revision+lineage.RestoreDistance || len(d.index().Alarms()) != 1 {
 		t.Errorf("%+v, alarms %v", a, d.index().Alarms())
 	}
 }

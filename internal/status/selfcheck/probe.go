@@ -1,0 +1,248 @@
+package selfcheck
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"io"
+	"net"
+	"net/url"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/net/http2"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
+)
+
+// In this package a probe is a new connection that ends as soon as the server has answered. The kernel completes a TCP handshake even for a server that
+// accepts nothing, so a dial alone proves too little. A probe ends before gRPC sees it. So it is in no metric, and causes no warning.
+//
+// A slow answer is not a missing one. A probe is late if it has run out of time after it has connected, while it waits for DNS, or
+// while this process gets too little CPU time. A late probe leaves the promise unknown, and is no fault of its URL.
+
+const (
+	// probeTimeout limits both attempts at one URL. It leaves a status the time to examine a failure.
+	probeTimeout = 2 * time.Second
+	// longProbeTimeout is for the regular checks of a URL whose last probe was late. Beyond that time an answer counts as missing.
+	longProbeTimeout = 8 * time.Second
+	// A process is starved if pauses of pulseInterval overrun by starvedAfter in all, during one round of probes.
+	pulseInterval, starvedAfter = 50 * time.Millisecond, probeTimeout / 4
+	// probePause is the time between the attempts. A server that stops or starts can fail the first in any way.
+	probePause = 100 * time.Millisecond
+	// proxyDelay is how long greet withholds its SETTINGS.
+	proxyDelay = 500 * time.Millisecond
+	// probeInterval is how long the regular checks rely on probes that have found no fault.
+	probeInterval = 2 * time.Minute
+)
+
+var (
+	errNotGRPC = errors.New("the response is not gRPC")
+	errStarved = errors.New("this machine is too busy")
+	errAtLimit = errors.New("the server has as many connections as its limit of open files allows")
+
+	probesCutShort = condition.Evidence{State: condition.NotKnown, Text: "the test of new connections has not finished in time"}
+)
+
+// probeRound is one round of probes.
+type probeRound[T any] struct {
+	machine machine.Machine
+	// within limits both attempts at a target.
+	within time.Duration
+	probe  func(context.Context, T) error
+}
+
+// run probes all targets at once, and returns an error or nil for each. The errors mean nothing if ctx has ended.
+func (r probeRound[T]) run(ctx context.Context, targets []T) []error {
+	errs := make([]error, len(targets))
+	if len(targets) == 0 {
+		return errs
+	}
+	lost := measureStarving(ctx, r.machine)
+	ctx, cancel := context.WithTimeout(ctx, r.within)
+	defer cancel()
+	var all sync.WaitGroup
+	for i, target := range targets {
+		all.Go(func() {
+			if errs[i] = r.probe(ctx, target); errs[i] != nil && wait.Sleep(ctx, probePause) {
+				if again := r.probe(ctx, target); !timedOut(again) { // the second attempt may have had too little time
+					errs[i] = again
+				}
+			}
+		})
+	}
+	all.Wait()
+	if lost() < starvedAfter {
+		return errs
+	}
+	for i, err := range errs {
+		if timedOut(err) || hungUp(err) { // the other side gives up on a slow handshake
+			errs[i] = errors.Join(errStarved, err)
+		}
+	}
+	return errs
+}
+
+// measureStarving returns a function that ends the measurement, and returns the time that this process has waited for a CPU.
+func measureStarving(ctx context.Context, m machine.Machine) (lost func() time.Duration) {
+	ctx, cancel := context.WithCancel(ctx)
+	last, total := time.Now(), make(chan time.Duration, 1)
+	go func() {
+		var sum time.Duration
+		for running := true; running; {
+			running = wait.Sleep(ctx, pulseInterval)
+			m.Yield()
+			now := time.Now()
+			sum += max(now.Sub(last)-pulseInterval, 0)
+			last = now
+		}
+		total <- sum
+	}()
+	return func() time.Duration {
+		cancel()
+		return <-total
+	}
+}
+
+// failedDial returns the error of a probe that has not connected, or nil.
+func failedDial(err error) *net.OpError {
+	if failed, ok := errors.AsType[*net.OpError](err); ok && failed.Op == "dial" {
+		return failed
+	}
+	return nil
+}
+
+func failedLookup(err error) *net.DNSError {
+	lookup, _ := errors.AsType[*net.DNSError](err)
+	return lookup
+}
+
+// late reports whether a probe may only have been too impatient.
+func late(err error) bool {
+	return errors.Is(err, errStarved) || timedOut(err) && (failedDial(err) == nil || failedLookup(err) != nil)
+}
+
+// keptOut reports whether a connection was dropped or refused, as a firewall does.
+func keptOut(err error) bool {
+	failed := failedDial(err)
+	return failed != nil && failed.Net != "unix" && failedLookup(err) == nil && !outOfFiles(err) && !errors.Is(err, syscall.ENETUNREACH)
+}
+
+// lateProbe returns the evidence of a late probe.
+func lateProbe(target string, err error) condition.Evidence {
+	text := target + " takes new connections, but is slow to respond"
+	if lookup := failedLookup(err); lookup != nil {
+		text = "DNS is slow to respond for " + lookup.Name
+	} else if errors.Is(err, errStarved) {
+		text = "this machine is too busy to test new connections"
+	}
+	return condition.Evidence{State: condition.NotKnown, Text: text}
+}
+
+// outOfTime reports whether ctx has ended. A dial can notice the deadline a moment before ctx.Err does.
+func outOfTime(ctx context.Context) bool {
+	deadline, ok := ctx.Deadline()
+	return ctx.Err() != nil || ok && time.Until(deadline) <= 0
+}
+
+// sparingly returns a proof that repeats good evidence with Light effort, for probeInterval or until the result of state changes.
+func sparingly(prove func(context.Context) condition.Evidence, state func() string) condition.Proof {
+	var last condition.Evidence
+	var lastState string
+	var at time.Time
+	return func(ctx context.Context, effort condition.Effort) condition.Evidence {
+		now := state()
+		if effort == condition.Full || !last.State.Well() || now != lastState || time.Since(at) >= probeInterval {
+			last, lastState, at = prove(ctx), now, time.Now()
+		}
+		return last
+	}
+}
+
+// greet sends the preface of HTTP/2, and waits for the server's SETTINGS. Keelson sends them at once. A proxy may first want the client's.
+func greet(ctx context.Context, conn net.Conn) error {
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
+	_, _ = io.WriteString(conn, http2.ClientPreface) // the read has the better error: a TLS alert
+	defer time.AfterFunc(proxyDelay, func() { _ = http2.NewFramer(conn, nil).WriteSettings() }).Stop()
+	header, err := http2.ReadFrameHeader(conn)
+	if err == nil && header.Type != http2.FrameSettings {
+		return errNotGRPC
+	}
+	return err
+}
+
+// peekCertificate begins a TLS handshake, and hangs up when it has the server's certificate. So it needs no client certificate.
+func peekCertificate(ctx context.Context, conn net.Conn, serverName string) (leaf *x509.Certificate, _ error) {
+	config := &tls.Config{ServerName: serverName, NextProtos: []string{"h2"}, InsecureSkipVerify: true} // no data follow
+	for _, suite := range append(tls.CipherSuites(), tls.InsecureCipherSuites()...) {
+		config.CipherSuites = append(config.CipherSuites, suite.ID) // --cipher-suites may name any
+	}
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		leaf = state.PeerCertificates[0]
+		// The server would log an alert, or the reset that unread bytes cause.
+		if half, ok := conn.(interface{ CloseWrite() error }); ok && half.CloseWrite() == nil {
+			_ = conn.SetDeadline(time.Now().Add(probePause))
+			_, _ = io.Copy(io.Discard, conn)
+		}
+		conn.Close()
+		return net.ErrClosed
+	}
+	if err := tls.Client(conn, config).HandshakeContext(ctx); leaf == nil {
+		return nil, err
+	}
+	return leaf, nil
+}
+
+func hungUp(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
+}
+
+func timedOut(err error) bool {
+	failure, ok := errors.AsType[net.Error](err)
+	return ok && failure.Timeout()
+}
+
+func outOfFiles(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, errAtLimit)
+}
+
+// describeProbe returns the cause of a failed probe. It omits the source port, because a condition is logged whenever its text changes.
+func describeProbe(err error) string {
+	if lookup := failedLookup(err); lookup != nil {
+		return "DNS gives no address for " + lookup.Name
+	}
+	switch errno, ok := errors.AsType[syscall.Errno](err); {
+	case hungUp(err):
+		return "the other side closes the connection"
+	case late(err):
+		return "the other side takes the connection, but never responds"
+	case timedOut(err):
+		return "nothing responds"
+	case ok:
+		return errno.Error()
+	}
+	return err.Error()
+}
+
+// withoutSecrets returns a URL without its user, password and query.
+func withoutSecrets(text string) string {
+	u, err := url.Parse(text)
+	if err != nil {
+		return "a malformed URL"
+	}
+	u.User, u.RawQuery, u.Fragment = nil, "", ""
+	return u.String()
+}
+
+// urlUnusable returns the condition for a failed probe.
+func urlUnusable(target string, err error, plan remedy.Plan) condition.Condition {
+	if outOfFiles(err) {
+		plan = remedy.If("clients hold connections that they do not need", remedy.StopOther("those clients")).Or(remedy.Do(remedy.RaiseLimit(), remedy.Restart()))
+	}
+	return condition.Condition{Name: condition.URLUnusable, Text: "a new connection to " + target + " fails: " + describeProbe(err), Plan: plan}
+}

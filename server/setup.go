@@ -1,0 +1,204 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/keelson-io/keelson/internal/backup/backups"
+	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
+	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/status/selfcheck"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/front"
+	"github.com/keelson-io/keelson/server/metrics"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/server/selfmanage"
+	"github.com/keelson-io/keelson/server/store"
+	"github.com/keelson-io/keelson/server/token"
+	"github.com/keelson-io/keelson/sqllog/mvcc"
+)
+
+// setup is what a server has before it looks at its data. The phases of a start are its methods. It owns whatever they open.
+type setup struct {
+	opts    config.Options
+	host    Host
+	tenant  *Tenant // nil outside a host
+	logger  *slog.Logger
+	metrics *prometheus.Registry
+	counted *metrics.Metrics
+	// conditions are those of the start and of the store.
+	conditions   *condition.List
+	installation selfmanage.Installation
+	// remedies make the plans for the conditions that need a restore.
+	remedies restore.Remedies
+	// keeper keeps the certificates of --pki-dir. It is nil without that flag.
+	keeper *pki.Keeper
+	// loaded has the store as soon as it has been loaded. It is for the parts that are older than the store, such as the tokens.
+	loaded atomic.Pointer[store.Store]
+	// closers close what the start has opened, in the order of opening.
+	closers []func() error
+}
+
+func newSetup(opts config.Options, host Host) *setup {
+	s := &setup{
+		opts: opts, host: host, logger: host.Logger, conditions: condition.NewListOn(opts.Machine, host.Logger),
+		metrics: prometheus.NewRegistry(),
+		counted: metrics.New(metrics.Options{SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive}),
+	}
+	site := selfcheck.SiteOf(&opts, host.OwnsProcess)
+	site.Spellings = host.Spellings
+	s.conditions.Locate(site)
+	s.installation = selfcheck.InstallationOf(site, opts.PKIDir)
+	s.conditions.Uses(storageOf(&opts), placesOf(&opts)...)
+	if host.ShareConditions != nil {
+		host.ShareConditions(s.conditions)
+	}
+	s.remedies = restore.Remedies{Flags: &s.opts, Server: true, Installed: site.Alike, Dir: s.installation.Dir, Members: s.members}
+	return s
+}
+
+// storageOf names the place of the data, for a check that hangs there.
+func storageOf(o *config.Options) string {
+	if o.UsesDatabase() {
+		return remedy.Database
+	}
+	return config.AbsoluteIfSet(o.DataDir)
+}
+
+// placesOf returns the directories of the backup and of the witness. Unlike a bucket, a mount can block a check without a limit.
+func placesOf(o *config.Options) (dirs []string) {
+	if place := o.BackupDestination(); place.IsSet() && !place.InBucket() {
+		dirs = append(dirs, place.Absolute().Dir())
+	}
+	if filepath.IsAbs(o.Witness) {
+		dirs = append(dirs, o.Witness)
+	}
+	return slices.Compact(dirs)
+}
+
+// members returns the members that the loaded store records.
+func (s *setup) members() []*mvcc.Member {
+	if loaded := s.loaded.Load(); loaded != nil {
+		return loaded.Data.Index().Members()
+	}
+	return nil
+}
+
+// prepared has the parts of a server that need no data.
+type prepared struct {
+	tokens       token.Provider
+	rootPassword string
+	tracer       store.Tracer // nil without tracing
+	backups      *backups.Set
+}
+
+// prepare comes before the server looks at its data. That can mean a wait without a limit, and a wrong flag must be refused at once.
+func (s *setup) prepare() (p prepared, err error) {
+	setRaftDefaults(&s.opts, s.logger)
+	tokens := token.Options{Logger: s.logger, Clock: func() (time.Time, error) { return s.loaded.Load().Now() }}
+	if s.tenant != nil {
+		tokens.Store = s.tenant.ID
+	}
+	if p.tokens, err = tokensOf(&s.opts, tokens); err != nil {
+		return p, err
+	}
+	if p.rootPassword, err = readRootPassword(s.opts.InitialRootPasswordFile); err != nil {
+		return p, err
+	}
+	if p.tracer, err = s.openTracer(); err != nil {
+		return p, err
+	}
+	if s.tenant == nil { // a host checks the key once
+		if err := checkHealingKey(&s.opts); err != nil {
+			return p, err
+		}
+	}
+	p.backups, err = backups.New(&s.opts, &s.remedies)
+	return p, err
+}
+
+// network returns the server's access to its sockets.
+func (s *setup) network() front.Network {
+	n := front.Network{Flags: &s.opts, Logger: s.logger, StopTimeout: s.host.StopTimeout}
+	if s.keeper != nil {
+		n.ClientGate, n.PeerGate, n.PeerName = s.keeper.ClientGate(), s.keeper.PeerGate(), trust.MemberName
+	}
+	return n
+}
+
+// newFront returns a front without sockets, and with the evidence about the storage.
+func (s *setup) newFront(of *store.Store) *front.Front {
+	f := &front.Front{Network: s.network(), Store: of, Registry: s.metrics, OwnsProcess: s.host.OwnsProcess}
+	selfcheck.AddStorage(&f.Evidence, of.Options().Log, &s.remedies)
+	return f
+}
+
+// bind opens the sockets for clients, and returns the front that serves a store on them.
+func (s *setup) bind(ctx context.Context, of *store.Store, peers front.PeerTLS, waiting *front.Waiting) (*front.Front, error) {
+	endpoints, err := s.network().Bind(ctx, waiting)
+	s.atClose(endpoints.Close)
+	if err == nil && s.host.SocketMode != 0 {
+		err = endpoints.Chmod(s.host.SocketMode)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if s.host.AdvertiseBound {
+		s.opts.AdvertiseClientURLs = endpoints.GRPCURLs()
+	}
+	f := s.newFront(of)
+	f.Endpoints, f.Waiting = endpoints, waiting
+	selfcheck.Server{Front: f, PeerTLS: peers, Keeper: s.keeper, AdvertiseBound: s.host.AdvertiseBound}.AddConnections(&f.Evidence)
+	return f, nil
+}
+
+// serve runs a store behind its front. A server that owns its process manages the memory meanwhile.
+func (s *setup) serve(ctx context.Context, f *front.Front) error {
+	if s.host.OwnsProcess {
+		running, stop := context.WithCancel(context.WithoutCancel(ctx))
+		var tuning sync.WaitGroup
+		defer tuning.Wait()
+		defer stop()
+		tuning.Go(func() { manageMemory(running) })
+	}
+	return f.Run(ctx)
+}
+
+// ClientURLs returns the URLs that the server advertises to clients.
+func (s *setup) ClientURLs() []string { return s.opts.AdvertiseClientURLs.Strings() }
+
+// Conditions returns the states of this server that need an operator.
+func (s *setup) Conditions() *condition.List { return s.conditions }
+
+// Metrics returns the server's metrics. They are complete when the server is ready.
+func (s *setup) Metrics() prometheus.Collector { return s.metrics }
+
+// atClose makes Close call fn.
+func (s *setup) atClose(fn func() error) { s.closers = append(s.closers, fn) }
+
+// infallible adapts a function for atClose.
+func infallible(fn func()) func() error {
+	return func() error {
+		fn()
+		return nil
+	}
+}
+
+// Close closes the sockets, the store and the log. Run must have returned. A second call does nothing.
+func (s *setup) Close() (err error) {
+	for _, fn := range slices.Backward(s.closers) {
+		err = errors.Join(err, fn())
+	}
+	s.closers = nil
+	return err
+}
