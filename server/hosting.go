@@ -88,7 +88,7 @@ func (h *Hosting) Check() error {
 }
 
 // Tune manages the memory of the process until ctx ends.
-func (h *Hosting) Tune(ctx context.Context) { manageMemory(ctx) }
+func (h *Hosting) Tune(ctx context.Context) { machine.ManageMemory(ctx) }
 
 // Ready tells systemd that the host serves.
 func (h *Hosting) Ready() { front.NotifySystemd(h.host.Logger) }

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 )
 
-// This part of the package runs one server in the background, on one address. It is used by the packages embed and kineserver.
+// This file runs one server in the background, on one address, for the packages embed and kine.
 
 const (
 	// requestGrace is how long a stopping server waits for requests in progress.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/selfcheck"
@@ -169,7 +170,7 @@ func (s *setup) serve(ctx context.Context, f *front.Front) error {
 		var tuning sync.WaitGroup
 		defer tuning.Wait()
 		defer stop()
-		tuning.Go(func() { manageMemory(running) })
+		tuning.Go(func() { machine.ManageMemory(running) })
 	}
 	return f.Run(ctx)
 }

@@ -23,7 +23,7 @@ SEQUENTIAL := $(SEQUENTIAL)|Contract/^(HugeBatch|Crash)$$|Contract/./^(HugeBatch
 RACE = $(GO) test -race -short $(TEST_FLAGS) -timeout 40m -skip '$(SEQUENTIAL)'
 
 # The tests of these packages run whole servers. They take most of the time under the race detector.
-SERVERS := /(internal/(node|cluster|host|move|cli)|embed|migrate)(/|$$)
+SERVERS := /(server(/(store|front|datastore))?$$|(cmd|embed|internal/(cluster|host|kine|standby|migrate))(/|$$))
 
 .PHONY: test-race
 test-race: test-race-engine test-race-slow test-race-servers ## Run all tests that use the race detector.
@@ -159,7 +159,7 @@ test-postgres: build peers postgres $(BIN)/pg ## Run the scripts, etcdctl's outp
 	cd test/kube && STORAGE_DATASTORE=postgres $(GO) test $(UNTAGGED_FLAGS) -p 1 ./store ./upstream
 
 # These packages have SQL for Postgres.
-POSTGRES_PACKAGES := ./drivers/postgres ./server/datastore/... ./internal/host/catalog ./internal/kine/kinetable ./server/diagnose
+POSTGRES_PACKAGES := ./drivers/postgres ./server/datastore ./drivers/postgres/pgclient ./internal/host/catalog ./internal/kine/kinetable ./server/diagnose
 
 test-postgres-newest: newest-postgres peers postgres ## Run the tests of the Postgres driver, test-postgres and test-shared on the newest PostgreSQL. Needs micromamba.
 	KEELSON_PG_BINDIR=$(NEWEST_POSTGRES)/bin $(GO) test $(TEST_FLAGS) $(POSTGRES_PACKAGES)

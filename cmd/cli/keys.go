@@ -19,8 +19,6 @@ import (
 	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
-// This part of the package has the commands that read, write, count and limit the keys of a running store.
-
 // keysCommand holds the arguments that the commands get, put, del and watch share.
 type keysCommand struct {
 	client resolve.Client

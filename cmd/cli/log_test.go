@@ -59,7 +59,7 @@ func TestLogOutputs(t *testing.T) {
 			Ts, Level, Caller, Msg string
 			N                      int
 		}
-		if len(lines) != 2 || json.Unmarshal([]byte(lines[1]), &line) != nil || line.Level != "warn" || line.Msg != "hello" || line.N != 1 || line.Ts == "" || !strings.HasPrefix(line.Caller, "servecmd/log_test.go:") {
+		if len(lines) != 2 || json.Unmarshal([]byte(lines[1]), &line) != nil || line.Level != "warn" || line.Msg != "hello" || line.N != 1 || line.Ts == "" || !strings.HasPrefix(line.Caller, "cli/log_test.go:") {
 			t.Errorf("%s has %q", name, text)
 		}
 	}

@@ -18,8 +18,6 @@ import (
 	"github.com/keelson-io/keelson/server/membership"
 )
 
-// This part of the package has the commands for the members of a cluster.
-
 // Member is "keelson member".
 var Member = &command.Command{
 	Name:    "member",

@@ -1,7 +1,8 @@
 // Package cli is the command line of keelson: the table of commands, and all that is made from it.
 //
-// A command is a value of the type command.Command, in one of the packages whose names end in cmd. table.go lists them. Help,
-// completion, suggestions and docs/reference/commands.md come from that list. The commands parse and print. The work is done in other packages.
+// A command is a value of the type command.Command. table.go lists them. Help, completion, suggestions and docs/reference/commands.md come
+// from that list. The commands parse and print, and other packages do the work. Those that set a machine up are in package setupcmd, and
+// those for backups and whole stores in package datacmd.
 //
 // The tests here run whole commands, as a user does.
 package cli

@@ -29,8 +29,6 @@ import (
 	"github.com/keelson-io/keelson/server/datastore"
 )
 
-// This part of the package has the commands that run a server, and sets up their logs.
-
 // Serve is "keelson serve".
 var Serve = &command.Command{
 	Name:    "serve",

@@ -19,8 +19,6 @@ import (
 	"github.com/keelson-io/keelson/server/serverinfo"
 )
 
-// This part of the package has the commands that say whether a store is well, and that carry out the usual remedy.
-
 // Status is "keelson status".
 var Status = &command.Command{
 	Name:    "status",

@@ -17,8 +17,6 @@ import (
 	"github.com/keelson-io/keelson/server/remedy"
 )
 
-// This part of the package has the commands for the stores of a host.
-
 // StoreGroup is "keelson store".
 var StoreGroup = &command.Command{
 	Name:    "store",

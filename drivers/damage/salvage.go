@@ -2,8 +2,8 @@ package damage
 
 import "github.com/keelson-io/keelson/drivers"
 
-// This part of the package describes what can still be read from the damaged files of a server. The drivers produce these descriptions, and
-// package repair uses them. They are here so that they do not become part of the drivers' API.
+// This file describes what can still be read from the damaged files of a server. The drivers produce these descriptions, and package repair
+// uses them.
 
 // MendBytes is the size up to which a flipped bit is located by a checksum. Other damage passes for one flipped bit with a chance of
 // 8 * MendBytes / 2^32, which is 1 in 131,072.

@@ -5,8 +5,8 @@ import (
 	"io"
 )
 
-// This part of the package lets a caller delay the body of an upload after its headers were sent. That makes uploads overlap at the server.
-// The delay travels in a context, so that the exported S3 client needs no method for it.
+// This file lets a caller delay the body of an upload after its headers were sent. That makes uploads overlap at the server. The delay
+// travels in a context, so that the exported S3 client needs no method for it.
 
 type uploadDelayKey struct{}
 

@@ -39,7 +39,7 @@ type member interface {
 }
 
 // A role is what a running member is in its cluster. Only a voter serves all requests.
-// internal/node/README.md shows the roles inside start.Member.
+// server/README.md shows the roles inside start.Member.
 type role int
 
 const (

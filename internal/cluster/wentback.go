@@ -15,7 +15,7 @@ import (
 )
 
 // This file is for a store that has lost writes which clients have seen (see internal/lineage/README.md). Clients remember revisions and
-// Raft terms, and their caches go wrong if one is used twice or falls. So a member keeps its term from falling, and tells package raise
+// Raft terms, and their caches go wrong if one is used twice or falls. So a member keeps its term from falling, and tells store.Guard
 // of the lost histories that only a member can see.
 
 // lowestTermOf returns the lowest term that clients may be shown. That is the revision of the last raise, which is above any term of the

@@ -13,7 +13,7 @@ const (
 	minObject = 200
 )
 
-// This part of the package decides which puts pass a full quota. Kubernetes must write in order to run and to clean up. So these puts pass:
+// This file decides which puts pass a full quota. Kubernetes must write in order to run and to clean up. So these puts pass:
 //
 //   - A put of an object into a Reserve that has room. Only the reserve's own keys count, so no other key can use it up.
 //   - A put of compact_rev_key, with a value of the size of a revision. Otherwise the API server stops compacting.

@@ -1,8 +1,10 @@
+// Package kube has all that Keelson knows of Kubernetes: the layout of its keys, the forms of its objects, and the writes that it needs in
+// order to run. It has no state, and must not import Kubernetes' libraries.
 package kube
 
 import "strings"
 
-// This part of the package knows how Kubernetes lays out its keys, and groups other keys by their path.
+// This file knows how Kubernetes lays out its keys, and groups other keys by their path.
 //
 // The API server stores an object under its --etcd-prefix, which is called the root here:
 //

@@ -1,10 +1,3 @@
-// Package kube reads the values that kube-apiserver stores: protobuf, JSON and CBOR, each of them plain, compressed or
-// encrypted. No other package knows these forms. It must not import Kubernetes' libraries.
-//
-//   - Any client can store any value. A malformed value causes no panic: it lacks the field that was asked for.
-//   - The commit loop reads values. So the work after Peek is linear in the stored length, and Work estimates that of Latest.
-//
-// The package has no state, and never modifies a value.
 package kube
 
 import (
@@ -17,6 +10,14 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 )
+
+// This file reads the values that kube-apiserver stores: protobuf, JSON and CBOR, each of them plain, compressed or encrypted. No other
+// package knows these forms. It must not import Kubernetes' libraries.
+//
+//   - Any client can store any value. A malformed value causes no panic: it lacks the field that was asked for.
+//   - The commit loop reads values. So the work after Peek is linear in the stored length, and Work estimates that of Latest.
+//
+// The package has no state, and never modifies a value.
 
 // Form is the encoding of a value, as its first bytes tell it.
 type Form int

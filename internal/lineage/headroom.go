@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// This part of the package chooses the first revision of a store that is restored, replaced, or found to have gone back.
+// This file chooses the first revision of a store that is restored, replaced, or found to have gone back.
 //
 // Clients remember revisions. If such a store gave one of those to another write, a watcher would miss changes, and a compare could
 // succeed by mistake. So [FirstRevision] begins above the highest revision that anybody knows. A floor, which follows the clock, stands in for the

@@ -14,19 +14,19 @@
 //
 // Invariants:
 //
-//	BU1  A room takes the size that was asked for until Done is called. It takes at least the size of its unsent bytes.
-//	BU2  A waiting room is admitted if it fits into the budget, and into its connection's half of the budget. If no other admitted room
-//	     is in the budget, or in that half, the size does not matter there. A room that is larger than the budget goes beside it, one
-//	     at a time. So an answer of any size goes through, and its reader holds up only other such answers.
-//	BU3  Connections take turns, and the rooms of one connection are admitted in order. A room that waits for the budget holds back all
-//	     later ones, so it cannot starve. A room that waits for its connection's half, or to go beside the budget, holds back
-//	     only that connection.
-//	BU4  A call waits once, and holds no room while it waits. Bytes beyond the size that it asked for overdraw the budget. So admitted
-//	     calls never wait for each other.
-//	BU5  A client that has unsent bytes, and takes none of them, is cut off. That frees its rooms.
-//	BU6  Stores that share a budget each use a Part: a budget of a quarter of the size, in which the rules above hold. Parts take turns
-//	     as connections do. A part counts as at most its own size, so it takes four full parts to make a fifth wait.
-//	     At most two parts at a time have an answer that is larger than the whole budget.
+//   - A room takes the size that was asked for until Done is called. It takes at least the size of its unsent bytes.
+//   - A waiting room is admitted if it fits into the budget, and into its connection's half of the budget. If no other admitted room
+//     is in the budget, or in that half, the size does not matter there. A room that is larger than the budget goes beside it, one
+//     at a time. So an answer of any size goes through, and its reader holds up only other such answers.
+//   - Connections take turns, and the rooms of one connection are admitted in order. A room that waits for the budget holds back all
+//     later ones, so it cannot starve. A room that waits for its connection's half, or to go beside the budget, holds back
+//     only that connection.
+//   - A call waits once, and holds no room while it waits. Bytes beyond the size that it asked for overdraw the budget. So admitted
+//     calls never wait for each other.
+//   - A client that has unsent bytes, and takes none of them, is cut off. That frees its rooms.
+//   - Stores that share a budget each use a Part: a budget of a quarter of the size, in which the rules above hold. Parts take turns
+//     as connections do. A part counts as at most its own size, so it takes four full parts to make a fifth wait.
+//     At most two parts at a time have an answer that is larger than the whole budget.
 //
 // The package knows nothing of what is sent. Everything is safe for concurrent use. One mutex guards a Budget with all its clients and
 // rooms. A call that asks for no room never takes that mutex.
@@ -58,7 +58,7 @@ type Budget struct {
 
 	mu      *sync.Mutex // the same for a budget and its parts
 	total   account
-	beside  *Room              // the oversized room that others do not wait for (BU2), or nil; total includes it
+	beside  *Room              // the oversized room that others do not wait for, or nil; total includes it
 	turns   []*share           // the shares with waiting rooms, in the order of their turns
 	shares  map[string]*share  // the shares of relays, by connection
 	relays  map[string]*Client // by token
@@ -100,7 +100,7 @@ func New(o Options) *Budget {
 
 // Stats describes a Budget.
 type Stats struct {
-	// Bytes is the size of the budget. Used may exceed it (BU2, BU4).
+	// Bytes is the size of the budget. Used may exceed it, by an oversized answer or by one that is larger than its estimate.
 	Bytes, Used int64
 	// Unasked is the part of Used for which no call has waited its turn. It does not include that of the budget's parts.
 	Unasked int64
@@ -148,7 +148,7 @@ func (b *Budget) dequeue(r *Room) {
 	close(r.ready)
 }
 
-// dispatch admits the waiting rooms that fit (BU2, BU3).
+// dispatch admits the waiting rooms that fit.
 func (b *Budget) dispatch() {
 	if b.whole != nil {
 		b = b.whole
@@ -284,7 +284,7 @@ func (r *Room) admit() {
 	r.settle()
 }
 
-// settle records the room's size in the accounts (BU1). Budget.mu must be held.
+// settle records the room's size in the accounts. Budget.mu must be held.
 func (r *Room) settle() {
 	c := r.client
 	size := r.asked
@@ -322,7 +322,7 @@ const (
 	maxHuge = 2
 )
 
-// Part returns a budget for one of several stores that share b (BU6). It needs no closing. The result is nil if b is nil.
+// Part returns a budget for one of several stores that share b. It needs no closing. The result is nil if b is nil.
 func (b *Budget) Part(logger *slog.Logger) *Budget {
 	if b == nil {
 		return nil
@@ -338,7 +338,7 @@ func (b *Budget) isHuge(r *Room) bool { return b.whole != nil && r.asked > b.who
 // charge returns what a part takes of the whole budget, if its rooms have the given size.
 func (b *Budget) charge(used int64) int64 { return min(used, b.opts.Bytes) }
 
-// dispatchParts admits the waiting rooms of the parts that fit (BU6). b.mu must be held.
+// dispatchParts admits the waiting rooms of the parts that fit. b.mu must be held.
 func (b *Budget) dispatchParts() {
 	b.full = false
 	for i := 0; i < len(b.parts); {

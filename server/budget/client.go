@@ -64,7 +64,7 @@ func (c *Client) record(r *Room) {
 	}
 }
 
-// check cuts off a client that has stalled (BU5).
+// check cuts off a client that has stalled.
 func (c *Client) check() {
 	b := c.budget
 	held, stalled := c.overdue()

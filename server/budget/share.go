@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 )
 
-// This part of the package keeps one store of a host from taking the CPU time or the memory of the others. Each store has a [Share].
+// This file keeps one store of a host from taking the CPU time or the memory of the others. Each store has a [Share].
 //
 // # CPU time
 //

@@ -15,7 +15,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/server/selfmanage"
 )
 
@@ -261,13 +260,13 @@ func (o *Options) pkiMember() bool { return o.PKIDir != "" && o.Datastore == "" 
 
 func (o *Options) pkiTLS() (client, peer TLS) {
 	in := func(name string) string { return filepath.Join(o.PKIDir, name) }
-	key := in(trust.KeyFile)
+	key := in(PKIKeyFile)
 	client = TLS{
-		CertFile: in(trust.ServerFile), KeyFile: key, ClientCertFile: in(trust.AdminFile), ClientKeyFile: key,
-		ClientCertAuth: true, TrustedCAFile: in(trust.CAFile),
+		CertFile: in(PKIServerFile), KeyFile: key, ClientCertFile: in(PKIAdminFile), ClientKeyFile: key,
+		ClientCertAuth: true, TrustedCAFile: in(PKICAFile),
 	}
 	if o.pkiMember() {
-		peer = TLS{CertFile: in(trust.PeerFile), KeyFile: key, ClientCertAuth: true, TrustedCAFile: in(trust.MembersFile), SkipClientSANVerify: true}
+		peer = TLS{CertFile: in(PKIPeerFile), KeyFile: key, ClientCertAuth: true, TrustedCAFile: in(PKIMembersFile), SkipClientSANVerify: true}
 	}
 	return client, peer
 }
@@ -368,3 +367,19 @@ func (o *Options) validatePKI() error {
 	}
 	return nil
 }
+
+// These files are in a --pki-dir. The first three are the machine's identity, and the others are made from them.
+const (
+	PKIKeyFile    = "machine.key"
+	PKISealFile   = "seal.key"
+	PKIRecordFile = "record-v1.json"
+
+	// PKIPeerFile is the machine's peer certificate, and PKIMembersFile has those of all listed machines.
+	PKIPeerFile, PKIMembersFile = "peer.crt", "members.crt"
+	// PKICAFile has the trusted CAs of the clients.
+	PKICAFile = "ca.crt"
+	// PKIServerFile is for the client port. PKIAdminFile is the client certificate of the commands with --local.
+	PKIServerFile, PKIAdminFile = "server.crt", "admin.crt"
+	// PKISignerFile has the newest CA with its key. The server never reads it: it is for the operator to keep elsewhere.
+	PKISignerFile = "ca-and-key.pem"
+)

@@ -27,7 +27,7 @@ import (
 	"github.com/keelson-io/keelson/server/token"
 )
 
-// This part of the package serves etcd's lock and election services, using etcd's code.
+// This file serves etcd's lock and election services, using etcd's code.
 //
 // Both services work as ordinary etcd clients: they store each lock or election candidate as a key with a lease.
 // A waiting client watches for the deletion of the key ahead of its own. So the services only need a connection to their own server.

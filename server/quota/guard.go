@@ -3,15 +3,15 @@
 //
 // # The write rate
 //
-//	QR1 A server counts the puts of its own clients, before it commits or forwards them. The leader does not count them again. So a
-//	    waiting put holds up neither the commit loop nor the stream to the leader.
-//	QR2 A scope may be one second ahead of its rate. A request goes on when its scopes are within that second, whatever its own size.
-//	    So in t seconds a scope gets at most t+1 seconds' worth of bytes, and one more request.
-//	QR3 A request waits at most maxWait. The waiting requests have at most maxScopeWaiting bytes in one scope, and maxWaiting bytes in
-//	    all. A refused request uses none of the rate.
-//	QR4 A Guard tracks at most maxBuckets scopes. While all of them are busy, further scopes share one bucket for each quota.
-//	QR5 Kubernetes' leases, its other reserves and its deletions do not wait behind ordinary puts. Each of these lanes counts as a scope
-//	    of its own in QR2 to QR4.
+//   - A server counts the puts of its own clients, before it commits or forwards them. The leader does not count them again. So a
+//     waiting put holds up neither the commit loop nor the stream to the leader.
+//   - A scope may be one second ahead of its rate. A request goes on when its scopes are within that second, whatever its own size.
+//     So in t seconds a scope gets at most t+1 seconds' worth of bytes, and one more request.
+//   - A request waits at most maxWait. The waiting requests have at most maxScopeWaiting bytes in one scope, and maxWaiting bytes in
+//     all. A refused request uses none of the rate.
+//   - A Guard tracks at most maxBuckets scopes. While all of them are busy, further scopes share one bucket for each quota.
+//   - Kubernetes' leases, its other reserves and its deletions do not wait behind ordinary puts. Each of these lanes counts as a scope
+//     of its own in the rules above.
 //
 // # Concurrency
 //
@@ -125,7 +125,7 @@ type scopeID struct {
 	each   bool
 	exact  bool
 	lane   lane
-	child  uint64 // a hash, because a child can be as long as a key. 0 for a whole prefix, and for the shared bucket of QR4
+	child  uint64 // a hash, because a child can be as long as a key. 0 for a whole prefix, and for the bucket that scopes beyond maxBuckets share
 }
 
 // Charge holds the bytes that a request puts into each scope that has a write rate. It has each scope once.
@@ -233,7 +233,7 @@ func (c Charge) merge(combine func(a, b int64) int64) Charge {
 	return merged
 }
 
-// lane is a class of puts that has a scope's rate to itself (QR5).
+// lane is a class of puts that has a scope's rate to itself.
 type lane uint8
 
 const (
@@ -277,14 +277,14 @@ func (c Charge) chooseLanes() {
 }
 
 const (
-	// burst is how far a scope may be ahead of its rate (QR2).
+	// burst is how far a scope may be ahead of its rate.
 	burst = time.Second
-	// These constants bound the waiting requests (QR3). Each counts with its size and callOverhead.
+	// These constants bound the waiting requests. Each counts with its size and callOverhead.
 	maxWait         = 2 * time.Second
 	maxScopeWaiting = 8 << 20
 	maxWaiting      = 64 << 20
 	callOverhead    = 8 << 10
-	// maxBuckets bounds the tracked scopes (QR4).
+	// maxBuckets bounds the tracked scopes.
 	maxBuckets = 1 << 15
 )
 

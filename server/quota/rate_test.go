@@ -147,7 +147,7 @@ func TestChargeOfTransaction(t *testing.T) {
 	}
 }
 
-// TestLanes checks rule QR5. Each put uses up its lane for an hour.
+// Each lane has the rate to itself. Each put uses up its lane for an hour.
 func TestLanes(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		l := newLimited(mvcc.Quota{Prefix: "/", Each: true, WriteRate: 1})

@@ -1,3 +1,4 @@
+// Package serverinfo has what a server tells about itself without its store: the server info file, and the parts of a bug report.
 package serverinfo
 
 import (
@@ -11,7 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/destination"
 )
 
-// This part of the package has the server info file, in which a server describes itself to the commands on its machine.
+// This file has the server info file, in which a server describes itself to the commands on its machine.
 //
 // The file is JSON in memory, and the server holds it open. Commands reach it through /proc/PID/fd. So it needs no directory and no
 // room on a disk, and it vanishes with its process. Linux shows it only to root and to the server's user. On other systems a server

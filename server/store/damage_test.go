@@ -141,7 +141,6 @@ func watchAll(t *testing.T, ctx context.Context, c *clientv3.Client, stream pb.W
 	return got
 }
 
-// Invariant WA6 of package watch.
 func TestWatchOverDamagedValue(t *testing.T) {
 	prefix := func(start int64) *pb.WatchCreateRequest {
 		return &pb.WatchCreateRequest{Key: []byte("k/"), RangeEnd: []byte("k0"), StartRevision: start}

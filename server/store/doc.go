@@ -7,7 +7,7 @@
 // # Features
 //
 // A store knows no feature beyond etcd's, such as a backup or a standby. A feature brings an [Attachment] from its own package, and the
-// process passes it in (process/features.go).
+// process passes it in (server/features.go).
 //
 // # The order of starting and stopping
 //

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This part of the package keeps a store that has gone back from giving out a revision twice. internal/lineage/README.md says why that matters.
+// This file keeps a store that has gone back from giving out a revision twice. internal/lineage/README.md says why that matters.
 //
 // The other parts of a server tell a [Guard] what they know of other histories of the store. The Guard alone decides whether the
 // revision must be raised. It knows no backup format, peer or flag.

@@ -10,7 +10,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file connects package raise to a store.
+// This file connects a Guard to its store.
 
 // guarded implements Raisable.
 type guarded struct{ s *Store }

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc/peer"
 )
 
-// This part of the package tells where a gRPC call comes from, also if it came through the JSON gateway. The result is for reports.
-// It must not decide on rights.
+// This file tells where a gRPC call comes from, also if it came through the JSON gateway. The result is for reports. It must not decide on
+// rights.
 
 // Origin is the other end of a call.
 type Origin struct {

@@ -115,7 +115,7 @@ type netPut struct {
 	exemption *kube.QuotaPut // see netPut.exempt
 }
 
-// exempt returns a put that is alone, as package exempt sees it. All scopes share the result, so that the value is opened once.
+// exempt returns a put that is alone, as package kube sees it. All scopes share the result, so that the value is opened once.
 func (p *netPut) exempt() *kube.QuotaPut {
 	if p.exemption == nil {
 		p.exemption = &kube.QuotaPut{Key: p.key, Value: p.value, Adds: kube.QuotaUse{Keys: p.adds.keys, Bytes: p.adds.bytes}}
@@ -212,7 +212,7 @@ func (ev *evaluator) judge(g growth, deleted []Range) error {
 	return &QuotaError{Quota: *g.quota, Scope: g.scope.name, OfKeys: ofKeys, Encrypted: p.alone && p.exempt().MayHideDeletion()}
 }
 
-// exceededBy describes a scope that would exceed its limits to package exempt.
+// exceededBy describes a scope that would exceed its limits to package kube.
 func (g growth) exceededBy(excess use, ix *Index) kube.QuotaScope {
 	return kube.QuotaScope{
 		Name: g.scope.name, QuotaPrefix: g.quota.Prefix, MaxBytes: g.quota.limit().bytes, Excess: kube.QuotaUse{Keys: excess.keys, Bytes: excess.bytes},

@@ -30,13 +30,13 @@ func TestDestinationIsAValue(t *testing.T) {
 		{regexp.MustCompile(`\.BackupS3\.[A-Z]\w*\b`), "reads the loose options", []string{
 			"server/config",
 			"cmd/cli/resolve/backup.go", // the flags of the commands
-			"internal/host/settings.go", // the stored name of the receipts
+			"internal/host/settings.go", // the stored name of the backed-up markers
 		}},
 	} {
 		eachFile(t, func(file, text string) {
 			isEdge := slices.Contains(rule.edges, file) || slices.Contains(rule.edges, path.Dir(file))
 			isProduct := !strings.HasPrefix(file, "test/") && !strings.HasSuffix(file, "_test.go")
-			isOwner := path.Dir(file) == "backup" || strings.Contains(file, "/destination/")
+			isOwner := path.Dir(file) == "internal/backup" || strings.Contains(file, "/destination/")
 			if found := rule.pattern.FindString(text); found != "" && isProduct && !isOwner && !isEdge {
 				t.Errorf("%s %s with %s: use a destination.Destination", file, rule.does, found)
 			}

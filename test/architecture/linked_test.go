@@ -18,41 +18,48 @@ func TestEmbedDependencies(t *testing.T) {
 	if err != nil || !slices.Contains(packages, module+"server/store") {
 		t.Fatalf("go list returned %d packages, error %v; want a list with package store", len(packages), err)
 	}
-	for _, name := range []string{"github.com/go-sql-driver/mysql", module + "migrate"} {
+	for _, name := range []string{"github.com/go-sql-driver/mysql", module + "internal/migrate"} {
 		if slices.Contains(packages, name) {
 			t.Errorf("embed links %s", name)
 		}
 	}
 }
 
+// linked returns the project's packages that some packages link, also through others. One of them must be there.
+func linked(t *testing.T, expected string, packages ...string) (own []string) {
+	cmd := exec.Command("go", append([]string{"list", "-deps"}, packages...)...)
+	cmd.Dir = "../.."
+	out, err := cmd.Output()
+	for name := range strings.FieldsSeq(string(out)) {
+		if pkg, ok := strings.CutPrefix(name, module); ok {
+			own = append(own, pkg)
+		}
+	}
+	if err != nil || !slices.Contains(own, expected) {
+		t.Fatalf("go list returned %v, error %v; want a list with %s", own, err, expected)
+	}
+	return own
+}
+
 // The code that works on stopped stores must not need a server.
 func TestOfflineDependencies(t *testing.T) {
-	out, err := exec.Command("go", "list", "-deps", module+"migrate", module+"internal/kine/takeover").Output()
-	packages := strings.Fields(string(out))
-	if err != nil || !slices.Contains(packages, module+"server/datastore") {
-		t.Fatalf("go list returned %d packages, error %v; want a list with package datastore", len(packages), err)
-	}
-	for _, name := range packages {
-		if layerOf(strings.TrimPrefix(name, module)) == serverLayer {
-			t.Errorf("they link %s", name)
+	for _, pkg := range linked(t, "server/datastore", "./internal/migrate", "./internal/kine/takeover") {
+		if pkg == wiring || within(pkg, "server/store", "server/etcdv3") {
+			t.Errorf("they link %s", pkg)
 		}
 	}
 }
 
-// The process attaches the features to a store. The store must not link one, not even through another package.
+// Package server attaches the features to a store. The store links none of them, and nothing that only they or the process need.
+// The list has what the store may link, so a new package is refused until somebody decides.
 func TestStoreKnowsNoFeature(t *testing.T) {
-	const store = "server/store"
-	out, err := exec.Command("go", "list", "-deps", module+store).Output()
-	packages := strings.Fields(string(out))
-	if err != nil || !slices.Contains(packages, module+"sqllog") {
-		t.Fatalf("go list returned %d packages, error %v; want a list with package sqllog", len(packages), err)
-	}
-	features := []string{"backup", "internal/backup", "internal/cluster/pki", "internal/cluster/trust", "internal/damage/heal", "internal/etcdclient", "internal/move"}
-	for _, name := range packages {
-		pkg, own := strings.CutPrefix(name, module)
-		isFeature := within(pkg, features) || layerOf(pkg) >= pastLayer && pkg != store && pkg != "server/store"
-		if own && isFeature {
-			t.Errorf("the store links %s: let the process pass in a store.Attachment", pkg)
+	may := strings.Fields(`internal/base internal/etcdfile internal/kube internal/lineage internal/protocol
+		drivers/damage drivers/datadir sqllog compact watch
+		server/store server/settings server/etcdv3 server/budget server/history server/membership server/metrics server/quota server/snapshot
+		server/token server/usage server/condition server/health server/remedy`)
+	for _, pkg := range linked(t, "sqllog", "./server/store") {
+		if pkg != "drivers" && !within(pkg, may...) {
+			t.Errorf("the store links %s: let package server pass in a store.Attachment", pkg)
 		}
 	}
 }

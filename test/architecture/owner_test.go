@@ -6,11 +6,12 @@ import (
 	"testing"
 )
 
-// The packages with which commands write a server's files create them through package owner (rule OW1), and leave chown to it.
+// The packages with which commands write a server's files create them through package owner, and leave chown to it.
 func TestFilesGetTheirOwner(t *testing.T) {
-	writers := regexp.MustCompile(`^(backup|drivers|internal/(backup|base/(disk|syncdir)|cluster|damage|lineage|move/kine|node/data(dir|store)))/`)
+	writers := regexp.MustCompile(`^(drivers|server/datastore|internal/(backup|base/disk|cluster|damage|destination|lineage|kine))/`)
 	direct := regexp.MustCompile(`\bos\.(Mkdir\(|MkdirAll\(|WriteFile\(|Create\(|(Create|Mkdir)Temp\([^"]|OpenFile\(.*O_CREATE)|\b(os|syscall|unix)\.[FL]?[cC]hown`)
 	excused := map[string]string{
+		"internal/base/disk/scratch.go":          "temporary directories of the process itself",
 		"internal/backup/target.go":              "a temporary file",
 		"internal/base/disk/mkdir.go":            "MkdirAll only reports a path that is no directory",
 		"internal/backup/source/state.go":        "a temporary directory",

@@ -1,7 +1,6 @@
 package architecture
 
 import (
-	"path"
 	"regexp"
 	"strings"
 	"testing"
@@ -12,7 +11,7 @@ func TestPastIsSilent(t *testing.T) {
 	forbidden := regexp.MustCompile(`\bfmt\.Print|\bos\.(Std(in|out|err)|Args|Exit|Getenv)\b|(?m)^(\t|import )"(flag|log|text/tabwriter)"`)
 	seen := 0
 	eachFile(t, func(file, text string) {
-		if layerOf(path.Dir(file)) != pastLayer || strings.HasSuffix(file, "_test.go") {
+		if !within(file, "internal/backup", "internal/damage") || strings.HasSuffix(file, "_test.go") {
 			return
 		}
 		seen++
@@ -21,6 +20,6 @@ func TestPastIsSilent(t *testing.T) {
 		}
 	}, ".go")
 	if seen == 0 {
-		t.Error("no file is in that layer")
+		t.Error("no file is in those folders")
 	}
 }

@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -179,7 +179,7 @@ func (l *leased) setUp() (dir string, restart func()) {
 	dir = l.t.TempDir()
 	l.inside("keelson", "init", "--dir="+dir, "--name=n0", "--address="+oldAddress)
 	in := func(name string) string { return filepath.Join(dir, "pki", name) }
-	l.scheme, l.login = "https://", []string{"--cacert=" + in(trust.CAFile), "--cert=" + in(trust.AdminFile), "--key=" + in(trust.KeyFile)}
+	l.scheme, l.login = "https://", []string{"--cacert=" + in(config.PKICAFile), "--cert=" + in(config.PKIAdminFile), "--key=" + in(config.PKIKeyFile)}
 	restart = func() { l.startAs(launch.Verbatim, "--config-file="+filepath.Join(dir, "keelson.yaml")) }
 	restart()
 	return dir, restart

@@ -13,7 +13,7 @@ import (
 
 const promiseOnce = "no revision is used twice, however the store has begun"
 
-// firstMoment is when a run begins. The clock then gives a floor, and the drift of package headroom does not wrap before the run ends.
+// firstMoment is when a run begins. The clock then gives a floor, and the drift of lineage.FirstRevision does not wrap before the run ends.
 var firstMoment = time.Date(2027, 1, 1, 4, 0, 0, 0, time.UTC)
 
 // knownSetbacks names the disasters in which a store begins anew, or can tell by itself that it has gone back. The ledger holds through

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/server/config"
 )
 
 // These checks concern the record of a cluster with --pki-dir. The rules are in internal/cluster/trust/DESIGN.md.
@@ -141,7 +142,7 @@ func (w *world) checkCertified(n *node, c *certified) {
 func (w *world) callWithTLS(n *node, c *certified) error {
 	pair, err := tls.LoadX509KeyPair(filepath.Join(c.dir, "client.crt"), filepath.Join(c.dir, "client.key"))
 	w.must(err)
-	ca, err := os.ReadFile(filepath.Join(c.dir, trust.CAFile))
+	ca, err := os.ReadFile(filepath.Join(c.dir, config.PKICAFile))
 	w.must(err)
 	settings := &tls.Config{
 		ServerName: n.name, RootCAs: x509.NewCertPool(), InsecureSkipVerify: c.ended, // only the server's refusal counts then

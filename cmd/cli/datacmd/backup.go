@@ -1,4 +1,5 @@
-// Package datacmd has the commands that make backups and read the past. The packages in internal/backup do their work.
+// Package datacmd has the commands that make backups, read the past, and examine, repair and copy the data of a whole store. The packages
+// in internal/backup, internal/damage and internal/migrate do their work.
 package datacmd
 
 import (

@@ -19,8 +19,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// This part of the package has the commands that examine, mend, convert and copy the data of a whole store.
-
 // checkCommand implements "keelson check". It examines a stopped server's data directory, or a consistent view of the --datastore database.
 type checkCommand struct {
 	opts config.Options // only the options for the store's location are used

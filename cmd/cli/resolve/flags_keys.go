@@ -11,8 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/kube"
 )
 
-// This part of the package has the flags that several commands share, so that the same word means the same everywhere. The flags that name
-// a server or its settings are in package resolve.
+// This file has the flags for keys that several commands share, so that the same word means the same everywhere.
 
 // DefinePrefix defines --prefix for a command whose argument is a prefix. The flag takes no separate value, so "--prefix P" and
 // etcdctl's "P --prefix" both leave P as the argument. The P of "--prefix=P" becomes an argument too.

@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -127,7 +128,7 @@ func rollBackRotation(t *testing.T) {
 		contains(t, a.condition("ca_missing"), needed, "all clients")
 	}
 	assert.Equal(t, len(a.record().CAs), 1)
-	admin := nodetest.Must[tls.Certificate](t)(tls.LoadX509KeyPair(a.path("pki", trust.AdminFile), a.path("pki", trust.KeyFile)))
+	admin := nodetest.Must[tls.Certificate](t)(tls.LoadX509KeyPair(a.path("pki", config.PKIAdminFile), a.path("pki", config.PKIKeyFile)))
 	assert.OK(t, a.try(&tls.Config{Certificates: []tls.Certificate{admin}, InsecureSkipVerify: true}))
 	_, err := a.run(CertIssue, "app", "--out", t.TempDir())
 	assert.Fails(t, err, "only a retired CA")
@@ -159,7 +160,7 @@ func rollBackEviction(t *testing.T) {
 	a, b := s.machine("a").found(), s.machine("b")
 	b.join(a)
 	await.Until(t, "a knows b", func() bool { return len(a.record().List()) == 2 })
-	before := nodetest.Must[[]byte](t)(os.ReadFile(a.path("pki", trust.RecordFile)))
+	before := nodetest.Must[[]byte](t)(os.ReadFile(a.path("pki", config.PKIRecordFile)))
 	data := t.TempDir()
 	a.stop()
 	assert.OK(t, os.CopyFS(data, os.DirFS(a.path("data"))))
@@ -169,7 +170,7 @@ func rollBackEviction(t *testing.T) {
 	a.stop()
 	assert.OK(t, os.RemoveAll(a.path("data")))
 	assert.OK(t, os.CopyFS(a.path("data"), os.DirFS(data)))
-	assert.OK(t, os.WriteFile(a.path("pki", trust.RecordFile), before, 0o600))
+	assert.OK(t, os.WriteFile(a.path("pki", config.PKIRecordFile), before, 0o600))
 	a.start().awaitVoters("a")
 	await.Until(t, "the eviction", func() bool { return trust.Names(a.record().List()) == "a" })
 }

@@ -13,13 +13,14 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/testing/slow"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
 func (m *machine) revokedCount() (n int) {
 	m.t.Helper()
-	r, err := trust.Decode(read(m.t, m.state+"/pki/"+trust.RecordFile))
+	r, err := trust.Decode(read(m.t, m.state+"/pki/"+config.PKIRecordFile))
 	assert.OK(m.t, err)
 	for _, c := range r.Clients {
 		if c.Revoked {
@@ -33,11 +34,11 @@ func TestInitHeedsTheRevocationsOfTheBackup(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
 	old, backups := inDir(t, "old"), filepath.Join(t.TempDir(), "backups")
-	copyCA := func() string { return write(t, t.TempDir()+"/ca.pem", read(t, old.state+"/pki/"+trust.SignerFile)) }
+	copyCA := func() string { return write(t, t.TempDir()+"/ca.pem", read(t, old.state+"/pki/"+config.PKISignerFile)) }
 	old.init("--backup-to", backups).want(t, 0)
 	stop := old.serve()
 	old.client("put", "greeting", "hello")
-	retired, rolledBack := copyCA(), read(t, old.state+"/pki/"+trust.RecordFile)
+	retired, rolledBack := copyCA(), read(t, old.state+"/pki/"+config.PKIRecordFile)
 	old.here("cert", "rotate-ca").want(t, 0)
 	current := copyCA()
 	stop()
@@ -67,15 +68,15 @@ func TestInitHeedsTheRevocationsOfTheBackup(t *testing.T) {
 	}
 
 	// The server's own destination is new, so only the command sees the revocations.
-	write(t, old.state+"/pki/"+trust.RecordFile, rolledBack)
+	write(t, old.state+"/pki/"+config.PKIRecordFile, rolledBack)
 	settings := old.settings + "/keelson.yaml"
 	write(t, settings, strings.ReplaceAll(read(t, settings), backups, t.TempDir()))
 	old.here("restore", "--dry-run", "--from", backups, "--to", "2").want(t, 0, "refuses all clients", needed)
-	if read(t, old.state+"/pki/"+trust.RecordFile) != rolledBack {
+	if read(t, old.state+"/pki/"+config.PKIRecordFile) != rolledBack {
 		t.Error("a dry run has changed the record")
 	}
 	old.here("restore", "--yes", "--from", backups, "--to", "2").want(t, 0, "refuses all clients", needed)
-	if r, err := trust.Decode(read(t, old.state+"/pki/"+trust.RecordFile)); err != nil || !r.Stranded() {
+	if r, err := trust.Decode(read(t, old.state+"/pki/"+config.PKIRecordFile)); err != nil || !r.Stranded() {
 		t.Errorf("the retired CA is trusted after the restore: %v", err)
 	}
 

@@ -27,6 +27,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/selfmanage"
 )
 
@@ -130,14 +131,14 @@ func (c *issueCommand) path(name string) string { return filepath.Join(c.out, na
 
 // prepareOut refuses to replace the files of another CA. /etc/kubernetes/pki has a ca.crt too.
 func (c *issueCommand) prepareOut(r *trust.Record) error {
-	if _, err := os.Stat(c.path(trust.RecordFile)); err == nil {
+	if _, err := os.Stat(c.path(config.PKIRecordFile)); err == nil {
 		return fmt.Errorf("--out %s has the certificates of a server: choose another directory", c.out)
 	}
 	there := func(name string) bool {
 		_, err := os.Lstat(c.path(name))
 		return !errors.Is(err, fs.ErrNotExist)
 	}
-	names := []string{trust.CAFile, clientCertFile, clientKeyFile}
+	names := []string{config.PKICAFile, clientCertFile, clientKeyFile}
 	if i := slices.IndexFunc(names, there); i >= 0 && !c.hasOwnCA(r) {
 		return fmt.Errorf("%s was not issued by this cluster, so it is not replaced: choose another directory, or remove the file", c.path(names[i]))
 	}
@@ -152,7 +153,7 @@ func (c *issueCommand) prepareOut(r *trust.Record) error {
 }
 
 func (c *issueCommand) hasOwnCA(r *trust.Record) bool {
-	file, err := pemfile.Read(c.path(trust.CAFile))
+	file, err := pemfile.Read(c.path(config.PKICAFile))
 	if err != nil {
 		return false
 	}
@@ -169,7 +170,7 @@ func (c *issueCommand) write(ca *trust.Signer, cert *x509.Certificate, key crypt
 	for _, f := range []struct {
 		name string
 		text []byte
-	}{{trust.CAFile, pki.EncodeCertificates(ca.Issuers()...)}, {clientKeyFile, keyText}, {clientCertFile, pki.EncodeCertificates(cert.Raw)}} {
+	}{{config.PKICAFile, pki.EncodeCertificates(ca.Issuers()...)}, {clientKeyFile, keyText}, {clientCertFile, pki.EncodeCertificates(cert.Raw)}} {
 		old, _ := os.Stat(c.path(f.name))
 		if err := datadir.WriteFile(c.path(f.name), f.text); err != nil {
 			return err
@@ -196,7 +197,7 @@ func (c *issueCommand) endpoints(answers []pki.Answer) (urls []string) {
 
 func (c *issueCommand) report(ctx context.Context, p *command.Program, cert *x509.Certificate) error {
 	urls := c.endpoints(c.Survey(ctx))
-	ca, crt, key, all := c.path(trust.CAFile), c.path(clientCertFile), c.path(clientKeyFile), strings.Join(urls, ",")
+	ca, crt, key, all := c.path(config.PKICAFile), c.path(clientCertFile), c.path(clientKeyFile), strings.Join(urls, ",")
 	quoted := make([]string, len(urls))
 	for i, u := range urls {
 		quoted[i] = strconv.Quote(u)

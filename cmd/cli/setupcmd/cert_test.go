@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -97,7 +98,7 @@ func rotation(t *testing.T) {
 		if m.try(forgotten) == nil {
 			t.Fatalf("%s accepts the old CA", m.Name)
 		}
-		ca := nodetest.Must[*trust.Signer](t)(pki.ReadCA(m.path("pki", trust.SignerFile)))
+		ca := nodetest.Must[*trust.Signer](t)(pki.ReadCA(m.path("pki", config.PKISignerFile)))
 		assert.Equal(t, ca.ID() != oldCA && ca.ID() == a.record().NewestCA(), true)
 	}
 	assert.Equal(t, c.condition(condition.RotationUnfinished), "")
@@ -130,10 +131,10 @@ func followedExpiry(t *testing.T) {
 
 func lostKey(t *testing.T) {
 	a := newSite(t, "").machine("a").found()
-	for _, name := range []string{trust.KeyFile, trust.SealFile} {
+	for _, name := range []string{config.PKIKeyFile, config.PKISealFile} {
 		path := a.path("pki", name)
 		assert.OK(t, os.Rename(path, path+".copy"))
-		if name == trust.SealFile {
+		if name == config.PKISealFile {
 			assert.OK(t, os.WriteFile(path, nil, 0o600))
 		}
 		a.follow(condition.CertificateUnusable, 0, operator.Hands{
@@ -155,7 +156,7 @@ func lostDirectory(t *testing.T) {
 }
 
 func (m *certServer) serverCertificate() *x509.Certificate {
-	block, _ := pem.Decode(nodetest.Must[[]byte](m.t)(os.ReadFile(m.path("pki", trust.ServerFile))))
+	block, _ := pem.Decode(nodetest.Must[[]byte](m.t)(os.ReadFile(m.path("pki", config.PKIServerFile))))
 	return nodetest.Must[*x509.Certificate](m.t)(x509.ParseCertificate(block.Bytes))
 }
 
@@ -213,14 +214,14 @@ func unwritableDirectory(t *testing.T) {
 	a, b := s.machine("a").found(), s.machine("b")
 	b.join(a)
 	client := a.issue("app", t.TempDir())
-	obstacle := a.path("pki", trust.RecordFile+".new")
+	obstacle := a.path("pki", config.PKIRecordFile+".new")
 	assert.OK(t, os.Mkdir(obstacle, 0o700))
 	out, _ := a.run(CertRevoke, "app")
 	contains(t, out, "cannot be kept up to date")
 	if a.try(client) == nil {
 		t.Fatal("the revocation waits for the disk")
 	}
-	contains(t, a.condition(condition.CertificateUnusable), trust.RecordFile)
+	contains(t, a.condition(condition.CertificateUnusable), config.PKIRecordFile)
 	s.machine("c").join(a)
 	a.awaitLog("lacks the newest list")
 	a.awaitVoters("a")
@@ -289,7 +290,7 @@ func TestCertOnPostgres(t *testing.T) {
 	}
 	a, b, c := machine("a").found(), machine("b"), machine("c")
 	client := a.issue("app", t.TempDir())
-	ca := nodetest.Must[*trust.Signer](t)(pki.ReadCA(a.path("pki", trust.SignerFile)))
+	ca := nodetest.Must[*trust.Signer](t)(pki.ReadCA(a.path("pki", config.PKISignerFile)))
 	founder := pki.Founder{Dir: b.path("pki"), Self: b.Self, Existing: a.record(), Machine: s.system}
 	assert.Fails(t, founder.Check(t.Context()), "has a CA already")
 	founder.CA = ca

@@ -14,7 +14,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
-	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/config"
@@ -390,7 +389,7 @@ func (c *initCommand) ending() ending {
 		e.Keep = append(e.Keep, path)
 		fmt.Fprintf(&b, "  %s\n      %s\n", human.Escape(path), why)
 	}
-	keep(filepath.Join(c.place.PKIDir, trust.SignerFile), "The CA, which is secret. With it, the clients still work after all machines are lost.")
+	keep(filepath.Join(c.place.PKIDir, config.PKISignerFile), "The CA, which is secret. With it, the clients still work after all machines are lost.")
 	if path := c.opts.BackupIdentityFile; path != "" {
 		keep(c.finalPath(path), "The backup's secret key. Nobody can restore without it.")
 	}

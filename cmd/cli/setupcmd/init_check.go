@@ -21,6 +21,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/migrate"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/datastore"
 )
 
@@ -218,7 +219,7 @@ func (c *initCommand) openSourcePlace(fn func(backup.Target) error) error {
 // certifiedAddress returns the address at which this machine reaches its server. That is the loopback address, unless the CA forbids it.
 func (s *setup) certifiedAddress() address {
 	near := s.at.fromHere()
-	pair, err := pemfile.LoadKeyPair(filepath.Join(s.place.PKIDir, trust.ServerFile), filepath.Join(s.place.PKIDir, trust.KeyFile))
+	pair, err := pemfile.LoadKeyPair(filepath.Join(s.place.PKIDir, config.PKIServerFile), filepath.Join(s.place.PKIDir, config.PKIKeyFile))
 	if err == nil && pair.Leaf.VerifyHostname(near.host) != nil {
 		return s.at
 	}
@@ -228,7 +229,7 @@ func (s *setup) certifiedAddress() address {
 // The code below is for a store in Postgres whose machines and CA are all lost. init then creates a new CA, and evicts every
 // recorded machine for good. That would lock a living cluster out, so it needs a database without a running server, and a confirmation.
 
-const giveTheCA = "Copy " + trust.SignerFile + " from one of its machines, and give that file as --ca"
+const giveTheCA = "Copy " + config.PKISignerFile + " from one of its machines, and give that file as --ca"
 
 // checkLostCA lets the founder replace the store's CA if none was given, and none of the store's servers runs.
 func (c *initCommand) checkLostCA(ctx context.Context) error {
@@ -266,7 +267,7 @@ func (s *setup) countServers(ctx context.Context) (n int, _ error) {
 func (c *initCommand) confirmLostCA(ctx context.Context) error {
 	c.p.Note(
 		"The store in this database has a CA, but --ca was not given. None of its servers is running: "+trust.Names(c.founder.Existing.List())+".",
-		"If one of those machines or a copy of "+trust.SignerFile+" is left, give that file as --ca instead.",
+		"If one of those machines or a copy of "+config.PKISignerFile+" is left, give that file as --ca instead.",
 		"Otherwise this command creates a new CA, and keeps all data. It evicts those machines for good, and each client needs a new certificate.")
 	if c.dryRun || c.source.yes {
 		return nil

@@ -16,9 +16,8 @@ import (
 	"github.com/keelson-io/keelson/server/remedy"
 )
 
-// This part of the package has the commands that manage a cluster which "keelson init" has made: "keelson cert", "keelson member invite" and
-// "keelson member evict". They run on one of its machines, and call with that machine's key. The rules are in
-// internal/cluster/trust/DESIGN.md.
+// This file has the commands that manage a cluster which "keelson init" has made: "keelson cert", "keelson member invite" and "keelson
+// member evict". They run on one of its machines, and call with that machine's key. The rules are in internal/cluster/trust/DESIGN.md.
 
 const onAMachine = "Run the command as root on any machine of a cluster that was set up with keelson init, or give its --dir"
 

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -125,7 +126,7 @@ func onlyMachinesReachThePeerPort(t *testing.T) {
 		_, err := pb.NewClusterClient(conn).MemberList(t.Context(), new(pb.MemberListRequest))
 		return err
 	}
-	own := nodetest.Must[tls.Certificate](t)(pemfile.LoadKeyPair(a.path("pki", trust.PeerFile), a.path("pki", trust.KeyFile)))
+	own := nodetest.Must[tls.Certificate](t)(pemfile.LoadKeyPair(a.path("pki", config.PKIPeerFile), a.path("pki", config.PKIKeyFile)))
 	assert.OK(t, members(&tls.Config{Certificates: []tls.Certificate{own}}))
 	for name, c := range map[string]*tls.Config{
 		"no certificate":       {},
@@ -267,12 +268,12 @@ func unfinishedEviction(t *testing.T) {
 func oldDirectory(t *testing.T) {
 	s := newSite(t, "")
 	a, b, c := s.machine("a").found(), s.machine("b"), s.machine("c")
-	old := nodetest.Must[[]byte](t)(os.ReadFile(a.path("pki", trust.RecordFile)))
+	old := nodetest.Must[[]byte](t)(os.ReadFile(a.path("pki", config.PKIRecordFile)))
 	b.join(a)
 	c.join(a)
 	c.awaitVoters("a b c")
 	a.stop()
-	assert.OK(t, errors.Join(os.RemoveAll(a.path("data")), os.WriteFile(a.path("pki", trust.RecordFile), old, 0o600)))
+	assert.OK(t, errors.Join(os.RemoveAll(a.path("data")), os.WriteFile(a.path("pki", config.PKIRecordFile), old, 0o600)))
 	a.start().awaitVoters("a b c")
 	if a.log.Has("bootstraps one") == nil {
 		t.Fatal("the first machine has founded a second cluster")
@@ -327,7 +328,7 @@ func allMove(t *testing.T) {
 	a.start()
 	await.Until(t, "a has its new address", func() bool { m, _ := a.record().Named("a"); return m.Address == a.Address })
 	for _, m := range []*certServer{b, c} {
-		assert.OK(t, os.WriteFile(m.path("pki", trust.RecordFile), []byte(a.record().Encode()), 0o600))
+		assert.OK(t, os.WriteFile(m.path("pki", config.PKIRecordFile), []byte(a.record().Encode()), 0o600))
 		m.start()
 	}
 	for _, m := range []*certServer{a, b, c} {

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -55,7 +56,7 @@ func noEarlyDate(t *testing.T) {
 	a.issue("app", a.path("app"))
 	check := func() {
 		t.Helper()
-		for _, file := range append(nodetest.Must[[]string](t)(filepath.Glob(a.path("*", "*.crt"))), a.path("pki", trust.SignerFile)) {
+		for _, file := range append(nodetest.Must[[]string](t)(filepath.Glob(a.path("*", "*.crt"))), a.path("pki", config.PKISignerFile)) {
 			for _, c := range certificatesIn(t, file) {
 				if c.NotBefore.Unix() != 0 {
 					t.Errorf("%s in %s begins at %v", c.Subject, file, c.NotBefore)
@@ -67,7 +68,7 @@ func noEarlyDate(t *testing.T) {
 
 	a.stop()
 	ca := nodetest.Must[*trust.Signer](t)(pki.ReadCA(a.path("pki")))
-	for _, name := range []string{trust.ServerFile, trust.AdminFile} { // as version 0.5 has made them
+	for _, name := range []string{config.PKIServerFile, config.PKIAdminFile} { // as version 0.5 has made them
 		old := certificatesIn(t, a.path("pki", name))[0]
 		old.NotBefore = time.Unix(0, 0).AddDate(0, 0, -1)
 		der := nodetest.Must[[]byte](t)(x509.CreateCertificate(rand.Reader, old, ca.Cert, old.PublicKey, ca.Key))
@@ -116,7 +117,7 @@ func issuingCA(t *testing.T, rootFirst bool) {
 	if !slices.EqualFunc(certificatesIn(t, a.path("app", "ca.crt")), testcert.List(issuing, middle, root), (*x509.Certificate).Equal) {
 		t.Error("ca.crt does not lead from the issuing CA to the root")
 	}
-	assert.Equal(t, len(certificatesIn(t, b.path("pki", trust.ServerFile))), 3)
+	assert.Equal(t, len(certificatesIn(t, b.path("pki", config.PKIServerFile))), 3)
 	stranger := trusting(client, root)
 	stranger.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		return new(root.Client("root").TLS()), nil
@@ -205,7 +206,7 @@ func clientsOnlyCA(t *testing.T) {
 	limited := testcert.Root("corp", testcert.Like(ca), func(c *testcert.Cert) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth} })
 	signer := nodetest.Must[*trust.Signer](t)(trust.SignerOf([][]byte{limited.Raw}, ca.Key))
 	r := nodetest.Must[*trust.Record](t)(trust.New(a.record().List()[0], signer))
-	assert.OK(t, os.WriteFile(a.path("pki", trust.RecordFile), []byte(r.Encode()), 0o600))
+	assert.OK(t, os.WriteFile(a.path("pki", config.PKIRecordFile), []byte(r.Encode()), 0o600))
 	a.beginEmpty().awaitVoters("a")
 	contains(t, a.condition(condition.CertificateUnusable), "lacks serverAuth")
 	a.follow(condition.CertificateUnusable, 0, nil)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/server/config"
 )
 
 // CertRotateCA is "keelson cert rotate-ca".
@@ -100,7 +101,7 @@ func (c *rotateCommand) begin(ctx context.Context, p *command.Program, checked *
 	}
 	now := p.Machine.Now()
 	behind := dependents(c.Record(), certificatesOf(c.Record(), c.Survey(ctx)), now)
-	steps := "1. Keep a new copy of " + c.Path(trust.SignerFile) + " on another machine.\n" +
+	steps := "1. Keep a new copy of " + c.Path(config.PKISignerFile) + " on another machine.\n" +
 		"2. Give each client new files, and restart it: " + c.command("cert", "issue", "NAME", "--out", "DIR") + "\n"
 	text := "A new CA signs all new certificates. These machines have its key: " + machines + ". Old certificates keep working, but unused join tokens are no longer valid.\n\n" +
 		steps + "3. Stop trusting the old CA: " + c.command("cert", "rotate-ca", "--finish") + "\n"

@@ -15,7 +15,7 @@ import (
 	"github.com/keelson-io/keelson/cmd/cli/command"
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/server/config"
 )
 
 const (
@@ -152,7 +152,7 @@ func (s *setup) status(ctx context.Context, format string) (string, error) {
 	var out strings.Builder
 	in := func(name string) string { return filepath.Join(s.place.PKIDir, name) }
 	err := s.run(ctx, s.tools.Status, &out, "--endpoints="+s.certifiedAddress().clientURL(),
-		"--cacert="+in(trust.CAFile), "--cert="+in(trust.AdminFile), "--key="+in(trust.KeyFile), "--write-out="+format)
+		"--cacert="+in(config.PKICAFile), "--cert="+in(config.PKIAdminFile), "--key="+in(config.PKIKeyFile), "--write-out="+format)
 	return out.String(), err
 }
 

@@ -19,9 +19,9 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
-	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -370,7 +370,7 @@ func TestWaysToTheNewerCA(t *testing.T) {
 			a.here("cert", "rotate-ca").want(t, 0)
 			a.here("cert", "rotate-ca", "--finish", "--force").want(t, 0)
 			a.here("cert", "issue", "app", "--out", app).want(t, 0)
-			copied := write(t, t.TempDir()+"/ca.pem", read(t, a.state+"/pki/"+trust.SignerFile))
+			copied := write(t, t.TempDir()+"/ca.pem", read(t, a.state+"/pki/"+config.PKISignerFile))
 			s.save("a", "later")
 			s.loseData("a")
 			rollBack()

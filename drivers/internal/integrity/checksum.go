@@ -1,3 +1,4 @@
+// Package integrity lets the drivers for SQLite and Postgres notice damage. Checksums show a changed row, and a ledger shows a missing one.
 package integrity
 
 import (
@@ -5,7 +6,7 @@ import (
 	"hash/crc32"
 )
 
-// This part of the package computes the checksums of a log's entries. They are stored, so they must never change.
+// This file computes the checksums of a log's entries. They are stored, so they must never change.
 //
 // Both are CRC-32C, which processors compute in hardware. It notices every change of up to three bits, and every burst of up to 32.
 // Each sum begins with the entry's position, so intact bytes at a wrong position do not pass.

@@ -1,10 +1,3 @@
-// Package integrity records which positions of a log have an entry. Above the scrub mark all do. At or below it, a scrub and damage
-// both leave holes, and only the ledger can tell them apart.
-//
-// A ledger is stored in pages, each for Span positions. A page without entries is not stored. So a ledger grows with the entries that
-// a log keeps, and not with the log's age.
-//
-// A position is in the ledger exactly if it is above the mark, or in a run of its page.
 package integrity
 
 import (
@@ -17,6 +10,14 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 )
+
+// This file records which positions of a log have an entry. Above the scrub mark all do. At or below it, a scrub and damage both leave
+// holes, and only the ledger can tell them apart.
+//
+// A ledger is stored in pages, each for LedgerSpan positions. A page without entries is not stored. So a ledger grows with the entries that
+// a log keeps, and not with the log's age.
+//
+// A position is in the ledger exactly if it is above the mark, or in a run of its page.
 
 // LedgerSpan is the number of positions on a page. Page n has the positions from n*Span to (n+1)*Span - 1.
 const LedgerSpan = 4096

@@ -36,7 +36,7 @@ type Request struct {
 	At   source.Moment
 	// AcceptLoss allows the newest moment to pass over other data. See source.Source.CheckMoment.
 	AcceptLoss bool
-	// Revision is that of the new store, which is compacted there. If it is 0, package headroom chooses it.
+	// Revision is that of the new store, which is compacted there. If it is 0, lineage.FirstRevision chooses it.
 	Revision int64
 	// Seen is a revision that clients may have seen, apart from those that the source knows. Optional.
 	Seen int64

@@ -20,10 +20,10 @@ import (
 	"github.com/keelson-io/keelson/internal/etcdfile"
 )
 
-// This part of the package opens a snapshot file that may be encrypted with age.
+// This file opens a snapshot file that may be encrypted with age.
 //
 // An encrypted snapshot is decrypted into a temporary file, which is unlinked before the first byte is written. So no decrypted data
-// stay behind, even after kill -9. The package must not know where snapshots come from. It has no state.
+// stay behind, even after kill -9.
 
 var (
 	// errSnapshotNoIdentity means that a snapshot is encrypted, and no key was given.

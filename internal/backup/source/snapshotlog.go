@@ -15,14 +15,14 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This part of the package presents a snapshot file as a read-only log, without restoring it.
+// This file presents a snapshot file as a read-only log, without restoring it.
 //
 // The log has the entries that a restore would write, at positions 1 to n without holes. It keeps their metas in memory, and reads
 // each value from the file when it is needed. A snapshot has no times, so Entry.Written is always 0.
 //
 // A checksum of each row is taken when the log is opened. So a file that changes later causes an error, never a wrong value.
 //
-// A Log is safe for concurrent use.
+// The log is safe for concurrent use.
 
 // snapshotLog is a snapshot up to one revision.
 type snapshotLog struct {

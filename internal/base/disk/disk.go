@@ -1,4 +1,5 @@
 // Package disk changes files, and lets a simulated device stand in for the disk below a directory. It knows nothing of the project.
+// It also measures the free space, and makes temporary directories.
 //
 // The path chooses the device, as on a real machine. Files are always real files, so locks, listings and the reads of small files use package os.
 //

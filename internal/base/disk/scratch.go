@@ -10,10 +10,10 @@ import (
 	"syscall"
 )
 
-// This part of the package makes temporary directories for copies of a store, and removes those that a killed process has left. It knows nothing
-// of the project. A temporary file that nobody opens by its name needs none of this: remove the name before the first write.
+// This file makes temporary directories for copies of a store, and removes those that a killed process has left. A temporary file that
+// nobody opens by its name needs none of this: remove the name before the first write.
 //
-// A directory has a file that its process keeps locked. The kernel drops the lock when the process ends. New removes a directory only if
+// A directory has a file that its process keeps locked. The kernel drops the lock when the process ends. NewScratchDir removes a directory only if
 // it belongs to the same user, has that file, and the file is not locked. So it never takes a directory that is in use, or one that
 // another program or an older version has made.
 

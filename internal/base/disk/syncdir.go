@@ -9,7 +9,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/owner"
 )
 
-// This part of the package makes directory entries durable, and renames files without overwriting the target.
+// This file makes directory entries durable, and renames files without overwriting the target.
 
 // SyncStrictly syncs a directory or a file. It fails if the file system cannot sync. Use it for stores, which must be durable.
 func SyncStrictly(path string) error {

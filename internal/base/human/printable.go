@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 )
 
-// This part of the package makes keys, names and values safe to print on a terminal.
+// This file makes keys, names and values safe to print on a terminal.
 
 // IsPrintable reports whether text is valid UTF-8 and safe to print on a terminal.
 func IsPrintable(text string) bool {

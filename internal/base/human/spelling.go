@@ -5,9 +5,7 @@ import (
 	"unicode"
 )
 
-// This part of the package finds the name that a misspelt word stands for.
-//
-// The package must not know the rest of the project. It has no state.
+// This file finds the name that a misspelt word stands for.
 
 // DidYouMean returns the first of the names that is most like word, or "" if none is close. Case and punctuation do not count.
 // A name is close if it takes one edit for every four letters of word, but at least one and at most three.

@@ -1,7 +1,3 @@
-// Package human reads and writes quantities as people spell them: 7d, 8GiB, "1 key".
-//
-// A text that Go's own parser accepts keeps its meaning. An ambiguous text, such as 1M for a duration or 1,5GB, is refused.
-// The package must not know the rest of the project. It has no state.
 package human
 
 import (
@@ -17,6 +13,10 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 )
+
+// This file reads and writes quantities as people spell them: 7d, 8GiB, "1 key".
+//
+// A text that Go's own parser accepts keeps its meaning. An ambiguous text, such as 1M for a duration or 1,5GB, is refused.
 
 // Count returns n and a regular noun in the right number: "1 key", "2 entries".
 func Count[T int | int64](n T, noun string) string {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// This part of the package keeps a log output that hangs from holding up those who log.
+// This file keeps a log output that hangs from holding up those who log.
 //
 // Records keep their order. A full queue drops new records, and later says how many. The queue has a goroutine only while it has records.
 

@@ -1,7 +1,5 @@
-// Package logging rate-limits log lines about a persistent failure. Each reason is logged immediately, and then once a minute.
-// So the log shows the current reason, and is not flooded by frequent failures.
-//
-// The package knows nothing of the rest of the project, and logs nothing itself.
+// Package logging keeps a failure that lasts from flooding the log, and a log output that hangs from holding up the server. It knows
+// nothing of the project.
 package logging
 
 import (
@@ -10,6 +8,9 @@ import (
 	"sync"
 	"time"
 )
+
+// This file rate-limits log lines about a persistent failure. Each reason is logged immediately, and then once a minute. So the log shows
+// the current reason, and is not flooded by frequent failures.
 
 const (
 	// Every is the minimum time between two log lines with the same reason.

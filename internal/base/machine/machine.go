@@ -1,5 +1,5 @@
-// Package machine gives a program its network and its wall clock. The simulator replaces both, and so runs many machines in one process.
-// The package knows nothing of the project.
+// Package machine gives a program its network, its wall clock and its memory. The simulator replaces the first two, and so runs many
+// machines in one process. The package knows nothing of the project.
 //
 // Durations and deadlines need no Machine: they use package time, whose monotonic clock never jumps. A time needs Machine.Now if it is
 // stored or sent, or is compared with such a time.

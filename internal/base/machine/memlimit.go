@@ -19,7 +19,7 @@ import (
 	"github.com/moby/sys/mountinfo"
 )
 
-// This part of the package finds out how much memory the process may use, and tells Go's garbage collector. It knows nothing of the project.
+// This file finds out how much memory the process may use, and tells Go's garbage collector.
 //
 // [FollowMemoryLimit] keeps Go's memory limit below the cgroup's, so that the collector works harder before the kernel kills the process. [PaceGC]
 // limits how far the heap grows between two collections. [ScaledToMemory] shrinks caches and buffers on a small machine.

@@ -8,10 +8,9 @@ import (
 	"strings"
 )
 
-// This part of the package removes gRPC's wrapping, such as "rpc error: code = Unavailable desc = ", from the texts that people read.
+// This file removes gRPC's wrapping, such as "rpc error: code = Unavailable desc = ", from the texts that people read.
 //
 // It works on text, because servers send such texts too, as when they cancel a watch.
-// The package must not know the rest of the project. It has no state.
 
 var (
 	statusPrefix    = regexp.MustCompile(`rpc error: code = \w+ desc = `)

@@ -13,13 +13,13 @@ import (
 	"github.com/keelson-io/keelson/internal/base/logging"
 )
 
-// This part of the package tracks the servers that share a log. Every few seconds each server announces itself in the database, with the
-// position that it has applied. A server that stops announcing itself counts as dead after a while.
+// This file tracks the servers that share a log. Every few seconds each server announces itself in the database, with the position that it
+// has applied. A server that stops announcing itself counts as dead after a while.
 //
 // The server that has run longest is the keeper. It does the shared work, such as scrubbing. That work is safe to repeat. So it does
 // no harm if for a moment there are two keepers, or none.
 //
-// The package knows neither SQL nor etcd, so each server describes itself in opaque bytes. Call Roster.Run only once. All other
+// The roster knows neither SQL nor etcd, so each server describes itself in opaque bytes. Call Roster.Run only once. All other
 // methods are safe for concurrent use.
 
 const (

@@ -1,7 +1,8 @@
 // Package picture puts together what the machines of a cluster say and see, and turns it into findings with their plans.
 //
-// Each running server describes itself, and reports how it reaches the others: that is its [View]. Package look makes views, and package
-// survey gathers them. [Compose] joins the evidence into a [Picture], and [Picture.Judge] is the one place that judges it.
+// Each running server describes itself, and reports how it reaches the others: that is its [View]. look.go makes views, and is the only
+// file with I/O. Package survey gathers them. [Compose] joins the evidence into a [Picture], and [Picture.Judge] is the one place that
+// judges it.
 //
 //   - The picture has every machine that any source knows: the members, the record of machines, and the endpoints.
 //   - A machine is down only if no source has a sign of it. A machine that nobody has looked at is unknown, and not down.

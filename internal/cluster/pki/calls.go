@@ -205,7 +205,7 @@ func change(ctx context.Context, l ledger, edit func(*trust.Record) error) (*tru
 	}
 }
 
-// A machine describes itself to the others by one call. Packages look and picture give the bytes their meaning.
+// A machine describes itself to the others by one call. Package picture gives the bytes their meaning.
 
 // Question asks a machine to describe itself.
 type Question struct {

@@ -23,6 +23,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/selfmanage"
 )
 
@@ -70,7 +71,7 @@ type damagedKey struct{ path, lacks string }
 func (d *damagedKey) Error() string { return d.path + " has no " + d.lacks }
 
 func readIdentity(dir string, m machine.Machine) (*identity, error) {
-	path := filepath.Join(dir, trust.KeyFile)
+	path := filepath.Join(dir, config.PKIKeyFile)
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
@@ -83,7 +84,7 @@ func readIdentity(dir string, m machine.Machine) (*identity, error) {
 	if id.key == nil {
 		return nil, &damagedKey{path, "private key"}
 	}
-	path = filepath.Join(dir, trust.SealFile)
+	path = filepath.Join(dir, config.PKISealFile)
 	if text, err = os.ReadFile(path); err != nil {
 		return nil, err
 	}
@@ -95,7 +96,7 @@ func readIdentity(dir string, m machine.Machine) (*identity, error) {
 
 // keepIdentity returns the keys of an interrupted setup, or writes new ones. KeyFile comes last, so it shows that both are there.
 func keepIdentity(dir string, m machine.Machine) (*identity, error) {
-	if _, err := os.Stat(filepath.Join(dir, trust.KeyFile)); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(dir, config.PKIKeyFile)); !errors.Is(err, fs.ErrNotExist) {
 		return readIdentity(dir, m)
 	}
 	id, err := newIdentity(m)
@@ -107,10 +108,10 @@ func keepIdentity(dir string, m machine.Machine) (*identity, error) {
 		err = disk.MkdirAllSynced(dir)
 	}
 	if err == nil {
-		err = datadir.WriteFile(filepath.Join(dir, trust.SealFile), []byte(id.seal.String()+"\n"))
+		err = datadir.WriteFile(filepath.Join(dir, config.PKISealFile), []byte(id.seal.String()+"\n"))
 	}
 	if err == nil {
-		err = datadir.WriteFile(filepath.Join(dir, trust.KeyFile), key)
+		err = datadir.WriteFile(filepath.Join(dir, config.PKIKeyFile), key)
 	}
 	return id, err
 }
@@ -132,10 +133,10 @@ type Dir struct {
 
 // Open reads a directory, and changes nothing.
 func Open(path string, m machine.Machine) (*Dir, error) {
-	file := filepath.Join(path, trust.RecordFile)
+	file := filepath.Join(path, config.PKIRecordFile)
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("%s has no %s: %w", path, trust.RecordFile, ErrNotSetUp)
+		return nil, fmt.Errorf("%s has no %s: %w", path, config.PKIRecordFile, ErrNotSetUp)
 	}
 	if err != nil {
 		return nil, err
@@ -149,10 +150,10 @@ func Open(path string, m machine.Machine) (*Dir, error) {
 	}
 	own, listed := d.record.Machines[d.keyID]
 	if !listed {
-		return nil, fmt.Errorf("%s does not list the key in %s: the two files are of different machines or clusters", file, trust.KeyFile)
+		return nil, fmt.Errorf("%s does not list the key in %s: the two files are of different machines or clusters", file, config.PKIKeyFile)
 	}
 	if own.Recipient != d.seal.Recipient().String() {
-		return nil, fmt.Errorf("%s and %s are of different machines", d.Path(trust.KeyFile), trust.SealFile)
+		return nil, fmt.Errorf("%s and %s are of different machines", d.Path(config.PKIKeyFile), config.PKISealFile)
 	}
 	d.cert = own.Cert
 	return d, nil
@@ -182,14 +183,14 @@ func (d *Dir) Evicted() bool { return !d.record.Trusts(d.keyID) }
 func ReadCA(path string) (*trust.Signer, error) {
 	certFile, keyFile := path, path
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
-		certFile, keyFile = filepath.Join(path, trust.CAFile), filepath.Join(path, "ca.key")
-		if both := filepath.Join(path, trust.SignerFile); exists(both) {
+		certFile, keyFile = filepath.Join(path, config.PKICAFile), filepath.Join(path, "ca.key")
+		if both := filepath.Join(path, config.PKISignerFile); exists(both) {
 			certFile, keyFile = both, both
 		}
 	}
 	pair, err := pemfile.LoadBundle(certFile, keyFile)
 	if err != nil {
-		return nil, fmt.Errorf("%w. Expected a copy of %s, or a directory with ca.crt and ca.key", err, trust.SignerFile)
+		return nil, fmt.Errorf("%w. Expected a copy of %s, or a directory with ca.crt and ca.key", err, config.PKISignerFile)
 	}
 	ca, err := trust.SignerOf(pair.Certificate, pair.PrivateKey)
 	if err != nil {
@@ -268,7 +269,7 @@ func (w *writer) writeAll(r *trust.Record) error {
 
 // writeRecord returns nil only if the record is durable. A failed or killed write may have left the right file without its sync.
 func (w *writer) writeRecord(r *trust.Record) error {
-	err := w.write(trust.RecordFile, []byte(r.Encode()+"\n"))
+	err := w.write(config.PKIRecordFile, []byte(r.Encode()+"\n"))
 	if err == nil && !w.durable {
 		if err = disk.SyncDirectory(w.dir); err != nil {
 			err = fmt.Errorf("sync %s: %w", w.dir, err)
@@ -291,9 +292,9 @@ func (w *writer) writeDerived(r *trust.Record) error {
 		authorities = append(authorities, r.CAs[r.NewestCA()].Cert)
 	}
 	err := errors.Join(
-		w.write(trust.PeerFile, EncodeCertificates(w.cert)),
-		w.write(trust.MembersFile, EncodeCertificates(members...)),
-		w.write(trust.CAFile, EncodeCertificates(authorities...)))
+		w.write(config.PKIPeerFile, EncodeCertificates(w.cert)),
+		w.write(config.PKIMembersFile, EncodeCertificates(members...)),
+		w.write(config.PKICAFile, EncodeCertificates(authorities...)))
 	own := r.Machines[w.keyID]
 	if err != nil || own.State != trust.Active {
 		return err
@@ -308,9 +309,9 @@ func (w *writer) writeDerived(r *trust.Record) error {
 	}
 	expires, names := trust.OwnExpiry(w.system.Now()), w.serverNames(r)
 	return errors.Join(
-		w.renew(trust.ServerFile, trust.Leaf{Name: names.Name, Key: w.key.Public(), Hosts: names.Hosts, Expires: expires}),
-		w.renew(trust.AdminFile, trust.Leaf{Name: adminName, Key: w.key.Public(), Expires: expires}),
-		w.write(trust.SignerFile, slices.Concat(EncodeCertificates(ca.Cert.Raw), EncodeCertificates(ca.Chain...), key)))
+		w.renew(config.PKIServerFile, trust.Leaf{Name: names.Name, Key: w.key.Public(), Hosts: names.Hosts, Expires: expires}),
+		w.renew(config.PKIAdminFile, trust.Leaf{Name: adminName, Key: w.key.Public(), Expires: expires}),
+		w.write(config.PKISignerFile, slices.Concat(EncodeCertificates(ca.Cert.Raw), EncodeCertificates(ca.Chain...), key)))
 }
 
 func (w *writer) signer(r *trust.Record) (*trust.Signer, error) {
@@ -391,7 +392,7 @@ func Beside(dataDir string) string {
 	given, _ := filepath.Abs(dataDir)
 	target, _ := filepath.EvalSymlinks(given)
 	for _, data := range []string{given, target} {
-		if dir := filepath.Join(filepath.Dir(data), "pki"); data != "" && exists(filepath.Join(dir, trust.RecordFile)) {
+		if dir := filepath.Join(filepath.Dir(data), "pki"); data != "" && exists(filepath.Join(dir, config.PKIRecordFile)) {
 			return dir
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/selfmanage"
 )
@@ -308,7 +309,7 @@ const keyInterval = 2 * time.Second
 // watchKey runs the checks when this machine's key is gone, or back. Without that key, keelson status cannot ask for them.
 func (k *Keeper) watchKey(ctx context.Context) {
 	for had := true; wait.Sleep(ctx, keyInterval); {
-		if has := exists(filepath.Join(k.o.Dir, trust.KeyFile)); has != had {
+		if has := exists(filepath.Join(k.o.Dir, config.PKIKeyFile)); has != had {
 			had = has
 			bounded, cancel := context.WithTimeout(ctx, keyInterval)
 			k.o.Conditions.Refresh(bounded)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/diagnose"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/selfmanage"
@@ -155,7 +156,7 @@ func (k *Keeper) PlanForUser(name string) remedy.Plan {
 	}
 	etcdctl := func(purpose string, words ...string) remedy.Step {
 		in := func(file string) string { return filepath.Join(k.o.Dir, file) }
-		asRoot := []string{"--endpoints=ENDPOINT", "--cacert=" + in(trust.CAFile), "--cert=" + in(trust.AdminFile), "--key=" + in(trust.KeyFile)}
+		asRoot := []string{"--endpoints=ENDPOINT", "--cacert=" + in(config.PKICAFile), "--cert=" + in(config.PKIAdminFile), "--key=" + in(config.PKIKeyFile)}
 		return remedy.Run(purpose, slices.Concat([]string{"etcdctl"}, words, asRoot)...)
 	}
 	return remedy.Do(
@@ -212,10 +213,10 @@ func (k *Keeper) setUpAgain(r *trust.Record) []remedy.Step {
 	steps := append([]remedy.Step{remedy.Stop()}, k.setAside()...)
 	switch {
 	case in.Datastore != "":
-		return append(steps, k.initAgain("CA_FILE is a copy of the store's newest "+trust.SignerFile+", which each of its servers has",
+		return append(steps, k.initAgain("CA_FILE is a copy of the store's newest "+config.PKISignerFile+", which each of its servers has",
 			"--datastore", in.Datastore, "--datastore-name", in.DatastoreName, "--ca", "CA_FILE"))
-	case len(members) == 0 && !exists(filepath.Join(k.o.Dir, trust.SignerFile)):
-		return append(steps, k.initAgain("CA_FILE is your copy of "+trust.SignerFile+". Without --ca, each client needs a new certificate. "+
+	case len(members) == 0 && !exists(filepath.Join(k.o.Dir, config.PKISignerFile)):
+		return append(steps, k.initAgain("CA_FILE is your copy of "+config.PKISignerFile+". Without --ca, each client needs a new certificate. "+
 			"OLD_DATA_DIR is the data directory that was moved away", "--ca", "CA_FILE", "--from", "OLD_DATA_DIR"))
 	case len(members) == 0:
 		return append(steps, k.initAgain("OLD_PKI_DIR and OLD_DATA_DIR are the directories that were moved away", "--ca", "OLD_PKI_DIR", "--from", "OLD_DATA_DIR"))
@@ -240,7 +241,7 @@ func CheckStart(o KeeperOptions) (remedy.Plan, error) {
 	if failure == nil {
 		return nil, nil
 	}
-	k, file := &Keeper{identity: new(identity), o: o}, filepath.Join(o.Dir, trust.RecordFile)
+	k, file := &Keeper{identity: new(identity), o: o}, filepath.Join(o.Dir, config.PKIRecordFile)
 	text, _ := os.ReadFile(file) // a missing record is as good as a damaged one
 	if r, err := trust.Decode(string(text) + "\n"); err == nil {
 		if own, listed := r.Named(o.Self.Name); listed {
@@ -275,7 +276,7 @@ func (k *Keeper) recoverKeys(err error) remedy.Plan {
 	if errors.Is(err, fs.ErrPermission) {
 		return remedy.Do(remedy.Permit(k.o.Dir, err))
 	}
-	if !exists(filepath.Join(k.o.Dir, trust.RecordFile)) {
+	if !exists(filepath.Join(k.o.Dir, config.PKIRecordFile)) {
 		return remedy.If("you have a copy of the whole directory", remedy.PutBack(k.o.Dir)).OrIf("it is lost", k.setUpAgain(k.known.Load())...)
 	}
 	return remedy.Do(remedy.PutBack(path)).OrIf("that file is lost", k.setUpAgain(k.known.Load())...)
@@ -337,7 +338,7 @@ func (k *Keeper) recoverCA(r *trust.Record) (plan remedy.Plan) {
 			note += ", and the other machines must be added again"
 		}
 		steps := slices.Concat([]remedy.Step{remedy.Stop().On(namesOf(r.Staying())...)}, k.setAside(), []remedy.Step{k.initAgain(note, flags...)})
-		plan = plan.OrIf("you have a copy of the newer CA's "+trust.SignerFile, steps...).Losing("any writes that the backup lacks")
+		plan = plan.OrIf("you have a copy of the newer CA's "+config.PKISignerFile, steps...).Losing("any writes that the backup lacks")
 	}
 	return plan.OrIf("the newer CA is lost", k.replaceCA(r)...)
 }

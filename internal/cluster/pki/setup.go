@@ -12,6 +12,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/server/config"
 )
 
 // Founder makes the directory of a cluster's first machine, or of a server on Postgres.
@@ -98,7 +99,7 @@ func openFor(dir string, self Self, m machine.Machine) (*Dir, error) {
 
 // complete writes the files that an interrupted run has left out. It leaves a whole directory to its server, which may be running.
 func (d *Dir) complete() error {
-	if exists(d.Path(trust.SignerFile)) {
+	if exists(d.Path(config.PKISignerFile)) {
 		return nil
 	}
 	return (&writer{identity: d.identity, dir: d.path}).writeDerived(d.record)
@@ -117,7 +118,7 @@ func (f Founder) record(ctx context.Context, id *identity) (_ *trust.Record, err
 	return trust.New(id.entry(f.Self), ca)
 }
 
-const copyIt = "Copy " + trust.SignerFile + " from one of its servers, and give that file as --ca"
+const copyIt = "Copy " + config.PKISignerFile + " from one of its servers, and give that file as --ca"
 
 func (f Founder) addToExisting(ctx context.Context, id *identity) (*trust.Record, error) {
 	r := f.Existing.Clone()
@@ -339,7 +340,7 @@ func (f Founder) CheckCA(ctx context.Context) (warnings []string, _ error) {
 	}
 	if newer := r.MissingCA(f.Excerpts); newer != nil {
 		warnings = append(warnings, fmt.Sprintf("the backup shows an unfinished rotation to the CA %s. Clients that have a certificate of that CA will be refused. "+
-			"If you have a copy of its %s, give that instead", trust.DescribeCA(newer), trust.SignerFile))
+			"If you have a copy of its %s, give that instead", trust.DescribeCA(newer), config.PKISignerFile))
 	} else if r.LacksOlderCA(f.Excerpts) {
 		warnings = append(warnings, "the backup shows that the rotation to this CA was not finished. Clients that still have a certificate of the old CA "+
 			"need a new one from keelson cert issue")
@@ -374,5 +375,5 @@ func (f Founder) heed(r *trust.Record) error {
 		text += ". The database is older than that rotation, so restore the backup under another --datastore-name"
 	}
 	return fmt.Errorf("%s. Give the copy of %s from after the rotation as --ca: openssl x509 -noout -subject -in FILE shows the name. "+
-		"Without such a copy, leave --ca out, give the backup as --from, and issue new certificates", text, trust.SignerFile)
+		"Without such a copy, leave --ca out, give the backup as --from, and issue new certificates", text, config.PKISignerFile)
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/keelson-io/keelson/server/store"
 )
 
-// This part of the package attaches a healer to a store. Package heal does the work, and knows no store of a running server.
+// This file attaches a healer to the store of a running server.
 //
 // The healer runs with the engine. So it already heals values while the group waits for other servers.
 

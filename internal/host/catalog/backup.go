@@ -29,7 +29,7 @@ var (
 	ErrSealed = errors.New("the key of the store's server certificate is encrypted")
 )
 
-// This part of the package keeps the entries of a host's catalog in the place for backups, and reads them back.
+// This file keeps the entries of a host's catalog in the place for backups, and reads them back.
 //
 // Each name of a store has a history of numbered records. The records with the highest number are its heads. There are several only if
 // hosts have written at once. A listing is enough to compare a catalog with the backup:

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This part of the package converts kine's rows into etcd's rows, and checks the result independently.
+// This file converts kine's rows into etcd's rows, and checks the result independently.
 
 // Converter converts kine's rows into etcd's rows, so that clients see the same data.
 //

@@ -1,5 +1,5 @@
 // Package kinetable reads and fills the table in which kine keeps its keys. The database may be SQLite, Postgres, MySQL or MariaDB.
-// The package knows kine's SQL (github.com/k3s-io/kine, pkg/drivers) and nothing of etcd.
+// The package knows kine's SQL (github.com/k3s-io/kine, pkg/drivers), and converts kine's rows into etcd's.
 //
 // The table has a row for each change of a key, and the row's id is the revision of that change:
 //

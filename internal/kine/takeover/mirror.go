@@ -13,10 +13,10 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This part of the package converts between a store and a kept file of kine: Write brings the file up to an index, and Restore turns the file into
-// the entries of a new log. It decides nothing, and knows no SQL. Package kinetable describes the file.
+// This file converts between a store and a kept file of kine. writeKept brings the file up to an index, and restoreKept turns the file into
+// the entries of a new log. They decide nothing, and know no SQL. Package kinetable describes the file.
 //
-// A revision identifies a change, so two states of one history have the same value for it. Write therefore reads only the values of
+// A revision identifies a change, so two states of one history have the same value for it. writeKept therefore reads only the values of
 // revisions that the file lacks. It keeps nothing in the log for itself, and the commit loop does no work for it.
 
 // keptSource is a store.

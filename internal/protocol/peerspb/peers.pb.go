@@ -1130,7 +1130,7 @@ func (x *Admission) GetLeftBehind() []string {
 }
 
 // Vacant is a gRPC status detail. A member of --initial-cluster refuses each call with it while it has no data, and sees a backup.
-// The rules are in internal/node/start.
+// The rules are in server/start.
 type Vacant struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The IDs follow from --initial-cluster and --initial-cluster-token.

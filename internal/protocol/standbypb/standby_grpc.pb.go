@@ -30,7 +30,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Standby makes a standby the owner of its store. internal/move/standby/DESIGN.md has the rules. Every server has this service, also
+// Standby makes a standby the owner of its store. internal/standby/DESIGN.md has the rules. Every server has this service, also
 // without --standby-of. A standby takes that as the sign that a server of its source honours the fence. Only root may call it.
 //
 // State and Passed concern the server that answers. The other methods must be sent to the server in charge. Another server answers
@@ -112,7 +112,7 @@ func (c *standbyClient) Cutover(ctx context.Context, in *CutoverRequest, opts ..
 // All implementations must embed UnimplementedStandbyServer
 // for forward compatibility.
 //
-// Standby makes a standby the owner of its store. internal/move/standby/DESIGN.md has the rules. Every server has this service, also
+// Standby makes a standby the owner of its store. internal/standby/DESIGN.md has the rules. Every server has this service, also
 // without --standby-of. A standby takes that as the sign that a server of its source honours the fence. Only root may call it.
 //
 // State and Passed concern the server that answers. The other methods must be sent to the server in charge. Another server answers

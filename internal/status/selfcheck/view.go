@@ -83,7 +83,7 @@ func (p *Observer) ownDescription() *picture.Self {
 		}
 	}
 	if o.PKIDir != "" {
-		if chain := front.ReadCertificates(filepath.Join(o.PKIDir, trust.ServerFile)); len(chain) > 0 {
+		if chain := front.ReadCertificates(filepath.Join(o.PKIDir, config.PKIServerFile)); len(chain) > 0 {
 			s.CertificateEnds = chain[0].NotAfter
 		}
 	}

@@ -25,8 +25,8 @@ import (
 	"github.com/keelson-io/keelson/server/serverinfo"
 )
 
-// This part of the package asks all servers of a store for their parts of a bug report, and writes them as one tar file with gzip.
-// It neither prints nor parses flags.
+// This file asks all servers of a store for their parts of a bug report, and writes them as one tar file with gzip. It neither prints nor
+// parses flags.
 //
 //	keelson-report/report.json     the version of this layout, the time, and what is missing
 //	keelson-report/status.json     as "keelson status -w json"

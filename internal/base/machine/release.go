@@ -1,4 +1,4 @@
-package server
+package machine
 
 import (
 	"context"
@@ -6,8 +6,6 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
-
-	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
 const (
@@ -19,22 +17,22 @@ const (
 	minRelease = 4 << 20
 )
 
-// usage is a sample of the heap statistics, in bytes.
-type usage struct {
+// heapUsage is a sample of the heap statistics, in bytes.
+type heapUsage struct {
 	allocated uint64 // total of all allocations so far
 	live      uint64 // objects that survived the last garbage collection
 	objects   uint64 // all heap objects, live or not yet collected
 	free      uint64 // reserved for future objects
 }
 
-// manageMemory lets a small heap grow during a burst of requests, and returns the spare memory to the system afterwards. By itself,
+// ManageMemory lets a small heap grow during a burst of requests, and returns the spare memory to the system afterwards. By itself,
 // Go's runtime would collect an idle heap only after two minutes, and keep part of the freed memory.
-func manageMemory(ctx context.Context) {
+func ManageMemory(ctx context.Context) {
 	tick := time.NewTicker(quietCheck)
 	defer tick.Stop()
 	read := usageReader()
 	last := read()
-	defer machine.PaceGC()()
+	defer PaceGC()()
 	for first := true; ; first = false {
 		select {
 		case <-tick.C:
@@ -58,18 +56,18 @@ func manageMemory(ctx context.Context) {
 const minReleasePart = 8
 
 // quiet reports whether the server allocates so little that its spare memory should be released.
-func (now usage) quiet(last usage) bool {
+func (now heapUsage) quiet(last heapUsage) bool {
 	spare := now.free + now.objects - min(now.objects, now.live)
 	return spare >= max(minRelease, now.live/minReleasePart) && now.allocated-last.allocated <= spare/quietFor
 }
 
-func usageReader() func() usage {
+func usageReader() func() heapUsage {
 	samples := []metrics.Sample{
 		{Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/live:bytes"},
 		{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/heap/free:bytes"},
 	}
-	return func() usage {
+	return func() heapUsage {
 		metrics.Read(samples)
-		return usage{samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64(), samples[3].Value.Uint64()}
+		return heapUsage{samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64(), samples[3].Value.Uint64()}
 	}
 }

@@ -1,4 +1,4 @@
-package server
+package machine
 
 import (
 	"context"
@@ -16,20 +16,20 @@ func TestQuiet(t *testing.T) {
 	tests := []struct {
 		name      string
 		allocated uint64 // since the last sample
-		now       usage
+		now       heapUsage
 		want      bool
 	}{
-		{"garbage, and nothing asked for", 0, usage{live: 20 * mb, objects: 30 * mb}, true},
-		{"free, and nothing asked for", 0, usage{live: 20 * mb, objects: 20 * mb, free: 10 * mb}, true},
-		{"nothing to give", 0, usage{live: 20 * mb, objects: 21 * mb, free: 2 * mb}, false},
-		{"a little asked for", mb / 4, usage{live: 20 * mb, objects: 30 * mb}, true},
-		{"much asked for", mb, usage{live: 20 * mb, objects: 30 * mb}, false},
-		{"little beside what is live", 0, usage{live: 400 * mb, objects: 440 * mb}, false},
-		{"much beside what is live", mb, usage{live: 400 * mb, objects: 450 * mb, free: 80 * mb}, true},
-		{"collected just now", 0, usage{live: 20 * mb, objects: 19 * mb}, false},
+		{"garbage, and nothing asked for", 0, heapUsage{live: 20 * mb, objects: 30 * mb}, true},
+		{"free, and nothing asked for", 0, heapUsage{live: 20 * mb, objects: 20 * mb, free: 10 * mb}, true},
+		{"nothing to give", 0, heapUsage{live: 20 * mb, objects: 21 * mb, free: 2 * mb}, false},
+		{"a little asked for", mb / 4, heapUsage{live: 20 * mb, objects: 30 * mb}, true},
+		{"much asked for", mb, heapUsage{live: 20 * mb, objects: 30 * mb}, false},
+		{"little beside what is live", 0, heapUsage{live: 400 * mb, objects: 440 * mb}, false},
+		{"much beside what is live", mb, heapUsage{live: 400 * mb, objects: 450 * mb, free: 80 * mb}, true},
+		{"collected just now", 0, heapUsage{live: 20 * mb, objects: 19 * mb}, false},
 	}
 	for _, test := range tests {
-		last := usage{allocated: 7 * mb}
+		last := heapUsage{allocated: 7 * mb}
 		test.now.allocated = last.allocated + test.allocated
 		if got := test.now.quiet(last); got != test.want {
 			t.Errorf("%s: quiet = %v, want the opposite", test.name, got)
@@ -61,7 +61,7 @@ func TestIdleServerReleasesMemory(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		var managing sync.WaitGroup
-		managing.Go(func() { manageMemory(ctx) })
+		managing.Go(func() { ManageMemory(ctx) })
 		time.Sleep(quietCheck * 3 / 2) // the first check always releases memory
 		garbage = make([]byte, 64<<20)
 		garbage = nil
