@@ -16,6 +16,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/destination"
+	"github.com/keelson-io/keelson/server/settings"
 )
 
 // The keys of Settings.Files. Most are the keys of the options that name the files. The two for JWT are parts of auth-token.
@@ -51,21 +52,27 @@ const (
 var SharedFileKeys = []string{BucketCredentials, BucketCA, BackupIdentity, RootPassword, StandbyCA, StandbyCert, StandbyKey, JWTPublicKey, JWTPrivateKey}
 
 // shared lists the options that travel as values, in the order of the newcomer's file.
-var shared = strings.Fields(`
+var shared = slices.Concat(strings.Fields(`
 	witness standby-of
 	backup-to backup-continuous backup-schedule backup-keep backup-keep-for restore-if-empty backup-store backup-recipient backup-unencrypted
-	backup-s3-endpoint backup-s3-region backup-s3-addressing backup-s3-sse backup-s3-sse-kms-key-id
-	history-retention history-certificate-names patrol-interval
-	strict-reconfig-check max-learners heartbeat-interval election-timeout pre-vote snapshot-count snapshot-catchup-entries
+	backup-s3-endpoint backup-s3-region backup-s3-addressing backup-s3-sse backup-s3-sse-kms-key-id`),
+	sharedOfStore(),
+	strings.Fields(`
 	cipher-suites tls-min-version tls-max-version cors host-whitelist
-	quota-backend-bytes bootstrap-defrag-threshold-megabytes max-txn-ops max-request-bytes max-concurrent-streams
-	grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout enable-grpc-gateway
-	auto-compaction-mode auto-compaction-retention compact-hash-check-time corrupt-check-time watch-progress-notify-interval
-	warning-apply-duration warning-unary-request-duration
-	auth-token auth-token-ttl bcrypt-cost
-	enable-pprof metrics metrics-name-prefixes
+	bootstrap-defrag-threshold-megabytes enable-grpc-gateway auth-token auth-token-ttl enable-pprof metrics
 	enable-distributed-tracing distributed-tracing-address distributed-tracing-service-name distributed-tracing-sampling-rate
-	log-level log-format feature-gates`)
+	log-level log-format feature-gates`))
+
+// sharedOfStore returns the keys of package settings. All members need the same, except for those that concern one disk or one start.
+func sharedOfStore() (keys []string) {
+	own := strings.Fields("sync sync-interval sync-relaxed-prefixes no-direct-io force-new-cluster force-new-cluster-bump-revision")
+	for key := range fieldsOf(reflect.ValueOf(settings.Store{})) {
+		if !slices.Contains(own, key) {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
 
 const (
 	sharedVersion = 1

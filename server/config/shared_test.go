@@ -33,7 +33,7 @@ func TestEveryOptionIsClassified(t *testing.T) {
 	fields := sharedFieldsOf(new(Options))
 	for key := range fields {
 		if !slices.Contains(known, key) {
-			t.Errorf("%s is new. If all members should have the same value, add it to shared or FileKeys, and otherwise to own", key)
+			t.Errorf("%s is new. If all members should have the same value, add it to shared or SharedFileKeys, and otherwise to own", key)
 		}
 	}
 	for i, key := range known {

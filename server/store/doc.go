@@ -29,16 +29,4 @@
 //  9. The tasks of PastLastWrite end.
 //  10. The Guard, the group's tasks, the commit loop and the log end, and Run returns.
 //  11. [Store.Close] calls Attachment.Close, in the reverse order.
-//
-// # The path of a write
-//
-//  1. In package etcdv3, the call passes the steps in unary.go. The step forwardToLeader asks the cluster for the leader.
-//  2. A follower sends the request to the leader's peer port with remoteLeader.Answer (cluster/leadership.go).
-//     There service.Answer (cluster/peerport.go) passes the request to [etcdv3.Server.Answer].
-//  3. On the leader, a handler such as kvServer.Put checks the request and calls [sqllog.Store.Do].
-//  4. The commit loop, [sqllog.Store.Run], evaluates a batch of requests with [mvcc.Evaluate].
-//  5. [raft.Log.Append] in drivers/raft returns when a majority has persisted the batch. See drivers/raft/DESIGN.md.
-//  6. The leader answers. A follower first waits in [sqllog.Store.Await] until it has applied the write itself.
-//
-// Servers on Postgres forward nothing: each runs steps 3 and 4 itself, and appends through drivers/postgres.
 package store
