@@ -5,7 +5,6 @@ package architecture
 import (
 	"go/parser"
 	"go/token"
-	"maps"
 	"os"
 	"path"
 	"slices"
@@ -103,19 +102,24 @@ func TestImportsRunOneWay(t *testing.T) {
 			imports[from][to] = pkg + " imports " + own
 		}
 	})
-	// Take away the folders that import none of the remaining ones. Only those that lead to a cycle stay.
-	for before := 0; before != len(imports); {
-		before = len(imports)
-		maps.DeleteFunc(imports, func(_ string, others map[string]string) bool {
-			maps.DeleteFunc(others, func(other, _ string) bool { return imports[other] == nil })
-			return len(others) == 0
-		})
-	}
-	for _, others := range imports {
-		for _, example := range others {
-			t.Errorf("%s, and that leads to a cycle of folders", example)
+	for from, others := range imports {
+		for to, example := range others {
+			if leadsTo(imports, to, from, map[string]bool{}) {
+				t.Errorf("%s, and that is a part of a cycle of folders", example)
+			}
 		}
 	}
+}
+
+// leadsTo reports whether one folder imports another, also through others.
+func leadsTo(imports map[string]map[string]string, from, to string, seen map[string]bool) bool {
+	seen[from] = true
+	for next := range imports[from] {
+		if next == to || !seen[next] && leadsTo(imports, next, to, seen) {
+			return true
+		}
+	}
+	return false
 }
 
 func TestLibrariesStayInTheirPlace(t *testing.T) {

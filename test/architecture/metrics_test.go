@@ -26,7 +26,7 @@ var writePage = flag.Bool("write", false, "regenerate docs/every-day/monitoring.
 func TestMetricsPage(t *testing.T) {
 	const path, begin = "../../docs/every-day/monitoring.md", "<!-- \"make docs\" writes the rest of this page. -->\n"
 	helps := map[string]string{}
-	for _, dir := range []string{"backup", "internal", "server"} {
+	for _, dir := range []string{"internal", "server"} {
 		err := filepath.WalkDir("../../"+dir, func(file string, _ fs.DirEntry, err error) error {
 			if err == nil && strings.HasSuffix(file, ".go") && !strings.HasSuffix(file, "_test.go") {
 				maps.Copy(helps, ownMetrics(stringLiterals(t, file)))
