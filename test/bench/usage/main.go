@@ -29,7 +29,7 @@ import (
 
 // These patterns match the code of the counters and of the quotas. The second also matches the check of the whole store's quota.
 const (
-	counters = `/internal/status/usage|/etcdv3/usage\.go$`
+	counters = `/server/usage|/etcdv3/usage\.go$`
 	quotas   = `/server/quota|quota\w*\.go$|/mvcc/use\.go$`
 )
 
