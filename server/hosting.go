@@ -12,7 +12,6 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/datadir"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/backups"
@@ -21,6 +20,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/equals/loss"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/status/selfcheck"
 	"github.com/keelson-io/keelson/server/budget"
 	"github.com/keelson-io/keelson/server/condition"
@@ -154,7 +154,7 @@ func (h *Hosting) RestoreTarget(t Tenant) restore.Target {
 }
 
 // Backups returns a folder of the host's place for backups, or the whole place for "". It returns nil if the host has no place.
-func (h *Hosting) Backups(folder string) (backup.Target, error) {
+func (h *Hosting) Backups(folder string) (destination.Target, error) {
 	o := h.Flags(Tenant{ID: folder})
 	return backups.Open(&o)
 }

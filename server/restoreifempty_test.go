@@ -18,8 +18,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/drivers/postgres"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
@@ -146,7 +146,7 @@ func TestReasonsForWaiting(t *testing.T) {
 		flags  []string
 	}{
 		{reason: "cannot be read", place: func(t *testing.T) string { return filepath.Join(t.TempDir(), "unmounted", "backup") }},
-		{reason: "only scheduled snapshots", place: holding(backup.Backup{Cluster: 1, Revision: 2, Time: time.Now()}.Name())},
+		{reason: "only scheduled snapshots", place: holding(destination.Snapshot{Cluster: 1, Revision: 2, Time: time.Now()}.Name())},
 		{reason: "the rest of a backup", place: holding("continuous/v1/renamed")},
 		{reason: "newer format", place: holding("continuous/v2/object")},
 		{reason: "Check --backup-store", place: (*testing.T).TempDir, flags: []string{"--backup-store=abc"}},

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/agetest"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -21,7 +21,7 @@ func TestBackupCommandKeepsBuriedSnapshots(t *testing.T) {
 	c, _ := serveBackedUp(t, t.TempDir(), t.TempDir())
 	line := "backup --backup-keep 1 --backup-to " + place + " --endpoints " + c.Endpoints()[0]
 	mustRun(t, nil, line)
-	lost := nt.Must[[]backup.Backup](t)(backup.NewReadDir(place).List(t.Context()))[0]
+	lost := nt.Must[[]destination.Snapshot](t)(destination.NewReadDir(place).List(t.Context()))[0]
 	for range 2 {
 		lost.Revision++
 		assert.OK(t, os.WriteFile(filepath.Join(place, lost.Name()), nil, 0o600))

@@ -9,7 +9,7 @@ import (
 	"testing/fstest"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 func TestBackupUsage(t *testing.T) {
@@ -30,7 +30,7 @@ func TestBackupList(t *testing.T) {
 	dir := t.TempDir()
 	var names []string
 	for i := range 3 {
-		b := backup.Backup{Cluster: 7, Time: time.Date(2026, 11, 26-i, 2, 0, 0, 0, time.UTC), Revision: int64(100 - i)}
+		b := destination.Snapshot{Cluster: 7, Time: time.Date(2026, 11, 26-i, 2, 0, 0, 0, time.UTC), Revision: int64(100 - i)}
 		names = append([]string{b.Name()}, names...)
 		if err := os.WriteFile(filepath.Join(dir, b.Name()), []byte("content"), 0o600); err != nil {
 			t.Fatal(err)

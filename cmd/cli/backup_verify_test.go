@@ -16,9 +16,9 @@ import (
 	"filippo.io/age"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/agetest"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -52,7 +52,7 @@ func newShipped(t *testing.T, flags ...string) *shipped {
 func (s *shipped) await(rev int64) {
 	s.t.Helper()
 	await.Until(s.t, "the upload", func() bool {
-		c, err := archive.List(s.t.Context(), backup.NewReadDir(s.place))
+		c, err := archive.List(s.t.Context(), destination.NewReadDir(s.place))
 		return err == nil && len(c.Stores) == 1 && c.Stores[0].Timelines[0].Head() != nil && c.Stores[0].Revision() >= rev
 	})
 }
@@ -191,7 +191,7 @@ func TestVerifyWaitsBeforeItCompares(t *testing.T) {
 func TestListShowsSpans(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name string) {
-		if err := backup.NewWriteDir(dir).PutObject(t.Context(), name, []byte("content")); err != nil {
+		if err := destination.NewWriteDir(dir).PutObject(t.Context(), name, []byte("content")); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -212,7 +212,7 @@ func TestListShowsSpans(t *testing.T) {
 	object(2, archive.KindLog, "", 35, 40)
 	object(2, archive.KindClaim, archive.Rival, 3, 40)
 	write("continuous/notes\x1b")
-	snapshot := backup.Backup{Cluster: 7, Time: time.Unix(99, 0), Revision: 5}.Name()
+	snapshot := destination.Snapshot{Cluster: 7, Time: time.Unix(99, 0), Revision: 5}.Name()
 	write(snapshot)
 	at := func(rev int64) archive.Point { return archive.Point{Revision: rev, Time: time.Unix(rev, 0)} }
 	o := expectOutput(t, 0, "backup list --from="+dir, fmt.Sprintf(`Continuous backup of store 00000000000000ab in %s/

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/status/selfcheck"
 	"github.com/keelson-io/keelson/server/config"
@@ -152,8 +152,8 @@ func TestBoardNoticesOldSnapshots(t *testing.T) {
 
 func TestBoardNamesItsNewestSnapshot(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		place, newest := t.TempDir(), backup.Backup{Cluster: 1, Revision: 9, Time: unsetClock}
-		for _, b := range []backup.Backup{newest, {Cluster: 1, Revision: 5, Time: time.Now()}} {
+		place, newest := t.TempDir(), destination.Snapshot{Cluster: 1, Revision: 9, Time: unsetClock}
+		for _, b := range []destination.Snapshot{newest, {Cluster: 1, Revision: 5, Time: time.Now()}} {
 			assert.OK(t, os.WriteFile(filepath.Join(place, b.Name()), []byte("data"), 0o600))
 		}
 		opts, err := nt.NewMembers(t, 1).Options(0, config.ClusterStateNew, nt.RestoreIfEmptyFlags(place)...)

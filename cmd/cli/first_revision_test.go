@@ -12,7 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/keelson-io/keelson/drivers/datadir"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -57,7 +57,7 @@ func TestMigrationFromBackupRaises(t *testing.T) {
 	slow.Test(t)
 	place, dir, kine := backupOfThreeKeys(t), newPath(t), "kine+sqlite:"+filepath.Join(t.TempDir(), "state.db")
 	const seen = 500_000_000_000_000 // above the clock's floor
-	addScheduled(t, place, backup.Backup{Revision: seen, Mark: backup.Accepted}, nil)
+	addScheduled(t, place, destination.Snapshot{Revision: seen, Mark: destination.Accepted}, nil)
 	from := "migrate --yes --at 3 --from " + place
 	runLine(t, 0, "raised and compacted", "%s --to dir:%s", from, dir)
 	runLine(t, 0, "", "migrate --check --at 3 --from %s --to dir:%s", place, dir)
@@ -89,8 +89,8 @@ func TestSameSnapshotIsMigratedTwice(t *testing.T) {
 func TestMigrationLooksBesideASnapshot(t *testing.T) {
 	const seen = 500_000_000_000_000 // above the clock's floor
 	place, dir := newPath(t), newPath(t)
-	file := addScheduled(t, place, backup.Backup{Revision: 4}, nt.Must[[]byte](t)(os.ReadFile(snapshotFile(t, 3, plain()))))
-	addScheduled(t, place, backup.Backup{Revision: seen}, nil)
+	file := addScheduled(t, place, destination.Snapshot{Revision: 4}, nt.Must[[]byte](t)(os.ReadFile(snapshotFile(t, 3, plain()))))
+	addScheduled(t, place, destination.Snapshot{Revision: seen}, nil)
 	runLine(t, 0, "equal", "migrate --from %s --to dir:%s", file, dir)
 	servesAbove(t, "--data-dir="+dir, seen)
 

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/livecopy"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -41,7 +41,7 @@ func gzipOf(t *testing.T, path string) []byte {
 }
 
 // addScheduled puts a snapshot into a place, later than those that are there, and returns its path.
-func addScheduled(t *testing.T, place string, b backup.Backup, data []byte) string {
+func addScheduled(t *testing.T, place string, b destination.Snapshot, data []byte) string {
 	assert.OK(t, os.MkdirAll(place, 0o700))
 	b.Time = time.Date(2026, 1, 1, len(nt.Must[[]os.DirEntry](t)(os.ReadDir(place))), 0, 0, 0, time.UTC)
 	path := filepath.Join(place, b.Name())

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -19,8 +19,8 @@ func TestSecondRestoreRaisesAgain(t *testing.T) {
 	const seen, raised = 500_000_000_000_050, `"revision":5000010` // the drift decides the other digits
 	old := contents(t, snapshotFile(t, 1, plain()))
 	place := backupOfThreeKeys(t)
-	first := addScheduled(t, place, backup.Backup{Revision: 2}, old)
-	later := backup.Backup{Revision: seen, Mark: backup.Accepted}
+	first := addScheduled(t, place, destination.Snapshot{Revision: 2}, old)
+	later := destination.Snapshot{Revision: seen, Mark: destination.Accepted}
 	addScheduled(t, place, later, nil)
 	link := newPath(t)
 	assert.OK(t, os.Symlink(first, link))
@@ -47,18 +47,18 @@ func TestSecondRestoreRaisesAgain(t *testing.T) {
 
 func TestMembersRestoreOneSnapshotToOneRevision(t *testing.T) {
 	place := t.TempDir()
-	file := addScheduled(t, place, backup.Backup{Revision: 4}, contents(t, snapshotFile(t, 3, plain())))
+	file := addScheduled(t, place, destination.Snapshot{Revision: 4}, contents(t, snapshotFile(t, 3, plain())))
 	const member = "restore --initial-cluster m1=http://127.0.0.1:1,m2=http://127.0.0.1:2,m3=http://127.0.0.1:3 " +
 		"--name m%d --initial-advertise-peer-urls http://127.0.0.1:%[1]d --data-dir %s %s"
 	forOthers := "--from=" + file + " --new-revision=1000000004"
 	runLine(t, 0, forOthers, member, 1, newPath(t), "--from "+place)
 	runLine(t, 0, "at revision 1000000004", member, 2, newPath(t), forOthers)
-	addScheduled(t, place, backup.Backup{Revision: 1000000009}, nil) // the first two run already
+	addScheduled(t, place, destination.Snapshot{Revision: 1000000009}, nil) // the first two run already
 	runLine(t, 0, "at revision 1000000004", member, 3, newPath(t), forOthers)
 	raised := lineage.Adopt(7, 4).Restore(1000000004).Point()
-	floored := addScheduled(t, place, backup.Backup{Revision: 9_000_000_000_000}, nil) // they have taken the floor
+	floored := addScheduled(t, place, destination.Snapshot{Revision: 9_000_000_000_000}, nil) // they have taken the floor
 	assert.OK(t, os.WriteFile(strings.TrimSuffix(floored, ".db")+".at-"+raised.String(), nil, 0o600))
 	runLine(t, 0, "at revision 1000000004", member, 3, newPath(t), forOthers)
-	addScheduled(t, place, backup.Backup{Revision: 2000000009}, nil) // they were restored again
+	addScheduled(t, place, destination.Snapshot{Revision: 2000000009}, nil) // they were restored again
 	runLine(t, 1, "too low", member, 3, newPath(t), forOthers)
 }

@@ -12,7 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -37,8 +37,8 @@ func everySource(t *testing.T) (sources map[string]string, file string) {
 	key, identity := keyFile(t)
 	sealed := filtered(t, contents(t, file), func(w io.Writer) io.WriteCloser { return nt.Must[io.WriteCloser](t)(age.Encrypt(w, key.Recipient())) })
 	snapshots := t.TempDir()
-	addScheduled(t, snapshots, backup.Backup{Revision: 2}, nil)
-	addScheduled(t, snapshots, backup.Backup{Revision: 4}, contents(t, file))
+	addScheduled(t, snapshots, destination.Snapshot{Revision: 2}, nil)
+	addScheduled(t, snapshots, destination.Snapshot{Revision: 4}, contents(t, file))
 	return map[string]string{
 		"file":          file,
 		"gzip":          tempFile(t, gzipOf(t, file)),
@@ -133,24 +133,24 @@ func TestEveryReaderTakesEverySource(t *testing.T) {
 
 func TestFromRefusesToGuess(t *testing.T) {
 	file := snapshotFile(t, 3, plain())
-	placeOf := func(all ...backup.Backup) string {
+	placeOf := func(all ...destination.Snapshot) string {
 		place := t.TempDir()
 		for _, b := range all {
 			addScheduled(t, place, b, contents(t, file))
 		}
 		return place
 	}
-	last := backup.Backup{Revision: 4}
+	last := destination.Snapshot{Revision: 4}
 	for _, c := range []struct {
 		from string
 		code int
 		says string
 	}{
 		{placeOf(), 1, "no continuous backup"},
-		{placeOf(backup.Backup{Cluster: 7, Revision: 2}, last), 1, "the clusters 7 and 0. Give one file as --from"},
-		{placeOf(backup.Backup{Revision: 9}, last), 1, "lacks writes"},
-		{placeOf(backup.Backup{Revision: 3, Mark: backup.Buried}, last), 1, "lacks writes"},
-		{placeOf(backup.Backup{Revision: 4, Mark: backup.Accepted}), 1, "was accepted"},
+		{placeOf(destination.Snapshot{Cluster: 7, Revision: 2}, last), 1, "the clusters 7 and 0. Give one file as --from"},
+		{placeOf(destination.Snapshot{Revision: 9}, last), 1, "lacks writes"},
+		{placeOf(destination.Snapshot{Revision: 3, Mark: destination.Buried}, last), 1, "lacks writes"},
+		{placeOf(destination.Snapshot{Revision: 4, Mark: destination.Accepted}), 1, "was accepted"},
 		{placeOf(last) + " --timeline 1", 1, "no continuous backup"},
 		{placeOf(last) + " --to 1h", 2, "has no times"},
 		{file + " --to 3", 1, "has only the keys"},
@@ -165,11 +165,11 @@ func TestFromRefusesToGuess(t *testing.T) {
 // TestOldDataAreNotTakenForTheNewest uses places that have both kinds of backups.
 func TestOldDataAreNotTakenForTheNewest(t *testing.T) {
 	place := backupOfThreeKeys(t)
-	addScheduled(t, place, backup.Backup{Revision: 2}, contents(t, snapshotFile(t, 1, plain())))
+	addScheduled(t, place, destination.Snapshot{Revision: 2}, contents(t, snapshotFile(t, 1, plain())))
 	for _, line := range []string{"restore --dry-run", "history k", "migrate --dry-run --to dir:" + newPath(t)} {
 		wantOutput(t, []string{"KEELSON_BACKUP_STORE=abcdef"}, line+" --from "+place, 1, "which holds")
 	}
-	addScheduled(t, place, backup.Backup{Revision: 9}, nil)
+	addScheduled(t, place, destination.Snapshot{Revision: 9}, nil)
 	const newer = "is newer than the continuous backup"
 	for line, code := range map[string]int{
 		"restore --dry-run":                                              1,

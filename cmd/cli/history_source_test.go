@@ -12,8 +12,8 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -53,7 +53,7 @@ func (h handmadeBackup) write(t *testing.T, dataDir string) {
 		piece, err := p.Pack(0)
 		check(err)
 		o := object([]*archive.Piece{piece})
-		check(backup.NewReadDir(h.dir).PutObject(t.Context(), o.Name(), archive.Encode(o, []*archive.Piece{piece})))
+		check(destination.NewReadDir(h.dir).PutObject(t.Context(), o.Name(), archive.Encode(o, []*archive.Piece{piece})))
 	}
 	ix, bases := mvcc.NewIndex(), h.bases
 	for rest := all; len(rest) > 0; {
@@ -161,7 +161,7 @@ func TestHistoryOfACutBackup(t *testing.T) {
 		}
 	}
 	// Spoil the oldest stretch of the newest timeline.
-	c, err := archive.List(t.Context(), backup.NewReadDir(dir))
+	c, err := archive.List(t.Context(), destination.NewReadDir(dir))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/ports"
@@ -17,7 +17,7 @@ import (
 func TestLatestDoesNotPassOverASnapshot(t *testing.T) {
 	t.Parallel()
 	folders := t.TempDir()
-	place, snapshot := filepath.Join(folders, "behind"), backup.Backup{Cluster: 1, Revision: 5, Time: time.Now()}
+	place, snapshot := filepath.Join(folders, "behind"), destination.Snapshot{Cluster: 1, Revision: 5, Time: time.Now()}
 	assert.OK(t, os.Rename(backupOfThreeKeys(t), place))
 	assert.OK(t, os.WriteFile(filepath.Join(place, snapshot.Name()), nil, 0o600))
 	h := startHost(t, "--backup-to="+folders, "--backup-continuous=10ms")

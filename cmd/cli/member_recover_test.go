@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
@@ -194,7 +194,7 @@ func TestRecoverPrefersNewerBackup(t *testing.T) {
 			revision := s.Put(0, "first")
 			nt.AwaitBackup(t, place, revision)
 			s.WantKeys("first", 2)
-			assert.OK(t, os.WriteFile(filepath.Join(place, backup.Backup{Cluster: 1, Revision: 1000}.Name()), nil, 0o600)) // of another cluster
+			assert.OK(t, os.WriteFile(filepath.Join(place, destination.Snapshot{Cluster: 1, Revision: 1000}.Name()), nil, 0o600)) // of another cluster
 			s.Stop(s.All()...)
 			loseMajority(s)
 			recovers(t, s)
@@ -210,7 +210,7 @@ func saveInto(t *testing.T, s *nt.Site, place string, revision int64) string {
 	var cluster uint64
 	_, err := fmt.Sscanf(regexp.MustCompile(`cluster_id=(\w+)`).FindStringSubmatch(s.Logs[0].String())[1], "%x", &cluster)
 	assert.OK(t, err)
-	path := filepath.Join(place, backup.Backup{Cluster: cluster, Revision: revision}.Name())
+	path := filepath.Join(place, destination.Snapshot{Cluster: cluster, Revision: revision}.Name())
 	if o := run(t, nil, "snapshot", "save", path, "--endpoints="+s.Clients[0]); o.code != 0 {
 		t.Fatalf("got %+v", o)
 	}

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/drivers/datadir"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
@@ -160,7 +160,7 @@ func TestPreviewOfBackup(t *testing.T) {
 	}
 
 	// A real run would mark this snapshot as buried.
-	ahead, _ := backup.Parse(old[0])
+	ahead, _ := destination.ParseSnapshotName(old[0])
 	ahead.Revision = 99
 	assert.OK(t, os.WriteFile(filepath.Join(dir, ahead.Name()), []byte("x"), 0o600))
 	before = hashFiles(t, dir)

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
@@ -170,14 +170,14 @@ func TestNewerSnapshotIsNotPassedOver(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
 	for _, c := range []struct {
-		snapshot backup.Backup
+		snapshot destination.Snapshot
 		newer    bool
 	}{
-		{backup.Backup{Revision: 5, Time: time.Now().Add(time.Minute)}, true},
-		{backup.Backup{Revision: 1_000_000_004, Time: time.Now().Add(-400 * 24 * time.Hour), Encrypted: true}, true},
-		{backup.Backup{Revision: 3, Time: time.Now(), Mark: backup.Buried}, true},
-		{backup.Backup{Revision: 6, Time: time.Now(), Mark: backup.Accepted}, false},
-		{backup.Backup{Revision: 4, Time: time.Now().Add(time.Hour)}, false},
+		{destination.Snapshot{Revision: 5, Time: time.Now().Add(time.Minute)}, true},
+		{destination.Snapshot{Revision: 1_000_000_004, Time: time.Now().Add(-400 * 24 * time.Hour), Encrypted: true}, true},
+		{destination.Snapshot{Revision: 3, Time: time.Now(), Mark: destination.Buried}, true},
+		{destination.Snapshot{Revision: 6, Time: time.Now(), Mark: destination.Accepted}, false},
+		{destination.Snapshot{Revision: 4, Time: time.Now().Add(time.Hour)}, false},
 	} {
 		t.Run(fmt.Sprint(c.snapshot.Revision), func(t *testing.T) {
 			t.Parallel()
@@ -225,7 +225,7 @@ func TestEmptyServerReportsWhatItCannotChoose(t *testing.T) {
 	t.Parallel()
 	two, snapshots := backupOfThreeKeys(t), t.TempDir()
 	assert.OK(t, os.CopyFS(two, os.DirFS(backupOfThreeKeys(t))))
-	assert.OK(t, os.WriteFile(filepath.Join(snapshots, backup.Backup{Time: time.Now(), Revision: 2}.Name()), nil, 0o600))
+	assert.OK(t, os.WriteFile(filepath.Join(snapshots, destination.Snapshot{Time: time.Now(), Revision: 2}.Name()), nil, 0o600))
 	for _, c := range [][3]string{{two, "several_stores", "--backup-store"}, {snapshots, "newer_backup", "keelson restore --from"}} {
 		s, metrics := beginBackedUp(t, t.TempDir(), c[0])
 		s.Waits(t, c[2])

@@ -10,8 +10,8 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/config"
@@ -38,10 +38,10 @@ func backUp(t *testing.T, c *clientv3.Client, place string, more ...string) outp
 	return run(t, nil, append([]string{"backup", "--endpoints", c.Endpoints()[0], "--backup-to", place}, more...)...)
 }
 
-func snapshotsIn(t *testing.T, place string) []backup.Backup {
+func snapshotsIn(t *testing.T, place string) []destination.Snapshot {
 	t.Helper()
-	all := nt.Must[[]backup.Backup](t)(backup.NewReadDir(place).List(t.Context()))
-	backup.Sort(all)
+	all := nt.Must[[]destination.Snapshot](t)(destination.NewReadDir(place).List(t.Context()))
+	destination.SortSnapshots(all)
 	return all
 }
 
@@ -72,7 +72,7 @@ func TestRaiseHidesNoSnapshot(t *testing.T) {
 	assert.OK(t, s.Stop())
 
 	buried := snapshotsIn(t, place)[0]
-	assert.OK(t, os.Remove(filepath.Join(place, buried.Name()+string(backup.Buried)))) // the server needs no mark
+	assert.OK(t, os.Remove(filepath.Join(place, buried.Name()+string(destination.Buried)))) // the server needs no mark
 	s, _ = beginWith(t, old, "--sync=relaxed", "--backup-to", place, "--backup-schedule=@every 1s", "--backup-keep=1")
 	await.Until(t, "more snapshots", func() bool { return len(snapshotsIn(t, place)) > 3 })
 	assert.OK(t, errors.Join(s.Log.Has("condition=buried_snapshot"), s.Log.Has(loss), s.Log.Has("keelson restore --from="+filepath.Join(place, buried.Name()))))
@@ -199,7 +199,7 @@ func TestSeveralMembersGiveUpOnlyWhatTheyHaveSeen(t *testing.T) {
 				s, client = beginWith(t, old, flags...)
 				unseen = etcdtest.Create(t, client, "unseen", "v")
 				await.Until(t, "the copy's timeline", func() bool {
-					listed, err := archive.List(t.Context(), backup.NewReadDir(place))
+					listed, err := archive.List(t.Context(), destination.NewReadDir(place))
 					return err == nil && listed.Stores[0].Timelines[0].Lineage.Point().Tally.Revision == unseen
 				})
 				assert.OK(t, s.Stop())

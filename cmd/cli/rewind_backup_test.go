@@ -11,8 +11,8 @@ import (
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
@@ -104,7 +104,7 @@ func TestRewindFromBadBackup(t *testing.T) {
 	mustRun(t, []string{"ETCDCTL_ENDPOINTS=" + endpoint}, "put /a/1 1", "put /a/2 2", "del /a/ --prefix")
 	stop()
 	handmadeBackup{dir: dir, bases: []int64{1}}.write(t, dataDir)
-	c, err := archive.List(t.Context(), backup.NewReadDir(dir))
+	c, err := archive.List(t.Context(), destination.NewReadDir(dir))
 	if err != nil {
 		t.Fatal(err)
 	}

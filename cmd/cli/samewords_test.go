@@ -13,7 +13,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -132,7 +132,7 @@ func TestDryRunsOfDelAcceptAndRestore(t *testing.T) {
 	c, stop := serveBackedUp(t, dir, place)
 	nt.AwaitBackup(t, place, etcdtest.Create(t, c, "in timeline 2", "v"))
 	assert.OK(t, stop())
-	newer := addScheduled(t, place, backup.Backup{Revision: 99}, nil)
+	newer := addScheduled(t, place, destination.Snapshot{Revision: 99}, nil)
 	before := fmt.Sprint(namesBelow(t, place))
 	runLine(t, 0, "would accept the loss of 1 snapshot", "backup accept --dry-run --from %s --snapshot %s", place, newer)
 	runLine(t, 0, `"changed":false`, "backup accept --dry-run -w json --from %s --timeline 1", place)

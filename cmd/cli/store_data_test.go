@@ -19,7 +19,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/host"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
@@ -309,7 +309,7 @@ func TestStoreRestorePassesOverNothingUnasked(t *testing.T) {
 	etcdtest.Create(t, c, "later", "v")
 	nodetest.AwaitBackup(t, buried, etcdtest.Create(t, c, "later still", "v"))
 	assert.OK(t, stop())
-	behind, snapshot := backupOfThreeKeys(t), backup.Backup{Cluster: 1, Revision: 5, Time: time.Now()}
+	behind, snapshot := backupOfThreeKeys(t), destination.Snapshot{Cluster: 1, Revision: 5, Time: time.Now()}
 	assert.OK(t, os.WriteFile(filepath.Join(behind, snapshot.Name()), nil, 0o600))
 
 	place := t.TempDir()

@@ -14,7 +14,7 @@ import (
 	"github.com/keelson-io/keelson/embed"
 	"github.com/keelson-io/keelson/embed/kine/endpoint"
 	_ "github.com/keelson-io/keelson/embed/s3"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -39,7 +39,7 @@ func TestBucket(t *testing.T) {
 		name, value, _ := strings.Cut(variable, "=")
 		t.Setenv(name, value)
 	}
-	bucket, err := backup.OpenS3(backup.S3Options{Bucket: "backups", Endpoint: strict.URL, Credentials: backup.StaticKeys(s3.AccessKey, s3.SecretKey, "")})
+	bucket, err := destination.OpenS3(destination.S3Options{Bucket: "backups", Endpoint: strict.URL, Credentials: destination.StaticKeys(s3.AccessKey, s3.SecretKey, "")})
 	assert.OK(t, err)
 	flags := []string{"--backup-to=s3://backups", "--backup-s3-endpoint=" + strict.URL, "--backup-continuous=10ms", "--restore-if-empty"}
 	logger := new(testlog.Log).Logger()

@@ -10,6 +10,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
@@ -34,7 +35,7 @@ func TestEncryptedBackup(t *testing.T) {
 			m := &Maker{Target: f, Cluster: 7, Keep: Keep{Count: 1}, Recipients: []string{recipients}, Now: fixed("2026-11-26T02:00:00Z")}
 			made, err := m.Make(t.Context(), snapshotOf(content, 42))
 			assert.OK(t, err)
-			if all, _ := f.List(t.Context()); len(all) != 1 || all[0] != made.Backup || !strings.HasSuffix(made.Name(), "-42.db.age") {
+			if all, _ := f.List(t.Context()); len(all) != 1 || all[0] != made.Snapshot || !strings.HasSuffix(made.Name(), "-42.db.age") {
 				t.Fatalf("got backups %+v, want only the new one, %+v", all, made)
 			}
 			for _, key := range keys {
@@ -51,7 +52,7 @@ func TestEncryptedBackup(t *testing.T) {
 func TestFailedEncryptedBackupRemovesNothing(t *testing.T) {
 	short := snapshotOf("content", 42)
 	short.Size++
-	for want, s := range map[error]*Snapshot{ErrShort: short, ErrAltered: snapshotOf("content", 42)} {
+	for want, s := range map[error]*Snapshot{destination.ErrShort: short, ErrAltered: snapshotOf("content", 42)} {
 		f := (&fake{flip: true}).with(7, "2026-11-25T02:00:00Z")
 		m := &Maker{Target: f, Cluster: 7, Keep: Keep{Count: 1}, Recipients: []string{newKey(t).Recipient().String()}, Now: fixed("2026-11-26T02:00:00Z")}
 		if _, err := m.Make(t.Context(), s); !errors.Is(err, want) || len(f.has()) != 1 || strings.HasSuffix(f.has()[0], ".age") {

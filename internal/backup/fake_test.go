@@ -7,15 +7,18 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"os"
 	"slices"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // fake is a Target in memory. A test can set the hooks to make the matching method fail or block.
 type fake struct {
-	Target // for the methods that this package does not call
+	destination.Target // for the methods that this package does not call
 
 	mu    sync.Mutex
 	files map[string][]byte
@@ -25,7 +28,7 @@ type fake struct {
 	flip bool
 }
 
-var _ Target = &fake{}
+var _ destination.Target = &fake{}
 
 func (f *fake) String() string { return "fake/" }
 
@@ -36,13 +39,13 @@ func ask(ctx context.Context, hook func(context.Context) error) error {
 	return hook(ctx)
 }
 
-func (f *fake) Put(ctx context.Context, b Backup, r io.Reader) error {
+func (f *fake) Put(ctx context.Context, b destination.Snapshot, r io.Reader) error {
 	data, err := io.ReadAll(r)
 	if err == nil {
 		err = ask(ctx, f.put)
 	}
 	if err == nil && int64(len(data)) != b.Size {
-		err = ErrShort
+		err = destination.ErrShort
 	}
 	if err != nil {
 		return err
@@ -72,20 +75,14 @@ func (f *fake) Open(ctx context.Context, name string) (io.ReadCloser, error) {
 	return io.NopCloser(bytes.NewReader(data)), nil
 }
 
-func (f *fake) List(ctx context.Context) (all []Backup, err error) {
+func (f *fake) List(ctx context.Context) (all []destination.Snapshot, err error) {
 	if err := ask(ctx, f.list); err != nil {
 		return nil, err
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	found := listing{}
-	for name, data := range f.files {
-		found[name] = int64(len(data))
-	}
-	return found.backups(), nil
+	return destination.ListIn(ctx, f)
 }
 
-func (f *fake) ScanObjects(_ context.Context, _ string, begin func() Visitor) error {
+func (f *fake) ScanObjects(_ context.Context, _ string, begin func() destination.Visitor) error {
 	visit := begin()
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -130,7 +127,7 @@ func (f *fake) with(cluster uint64, times ...string) *fake {
 		f.files = map[string][]byte{}
 	}
 	for _, text := range times {
-		f.files[Backup{Cluster: cluster, Time: at(text), Revision: 1}.Name()] = []byte("old")
+		f.files[destination.Snapshot{Cluster: cluster, Time: at(text), Revision: 1}.Name()] = []byte("old")
 	}
 	return f
 }
@@ -156,3 +153,30 @@ func schedule(t *testing.T, text string) Schedule {
 }
 
 func fixed(text string) func() time.Time { return func() time.Time { return at(text) } }
+
+func at(text string) time.Time {
+	t, err := time.Parse(time.RFC3339, text)
+	if err != nil {
+		panic(err)
+	}
+	return t
+}
+
+func fileNames(t *testing.T, dir string) (names []string) {
+	t.Helper()
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range entries {
+		names = append(names, e.Name())
+	}
+	return names
+}
+
+func write(t *testing.T, path string) {
+	t.Helper()
+	if err := os.WriteFile(path, []byte("content"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
@@ -38,11 +39,11 @@ func snapshotAt(s State) *Snapshot {
 // series makes one backup a day. Its first days are before the start of the fake clock.
 type series struct {
 	t      *testing.T
-	target Target
+	target destination.Target
 	now    time.Time
 }
 
-func newSeries(t *testing.T, target Target) *series {
+func newSeries(t *testing.T, target destination.Target) *series {
 	return &series{t, target, at("1999-12-20T02:00:00Z")}
 }
 
@@ -55,11 +56,11 @@ func (s *series) make(store State, keep Keep) *Made {
 	return made
 }
 
-func (s *series) list() []Backup {
+func (s *series) list() []destination.Snapshot {
 	s.t.Helper()
 	all, err := s.target.List(s.t.Context())
 	assert.OK(s.t, err)
-	Sort(all)
+	destination.SortSnapshots(all)
 	return all
 }
 
@@ -112,7 +113,7 @@ func TestRetentionByLineage(t *testing.T) {
 				if kept := 2 - f.missing([]string{first.Name(), last.Name()}); kept != c.kept || runner.Stats().Successes < 2 {
 					t.Errorf("the target has %q, want new snapshots and %d old ones", f.has(), c.kept)
 				}
-				found, marked := runner.found.Load().Buried, slices.Contains(f.has(), last.Name()+string(Buried))
+				found, marked := runner.found.Load().Buried, slices.Contains(f.has(), last.Name()+string(destination.Buried))
 				if want := c.loss != ""; marked != want || (found != nil) != want || want && !strings.Contains(found.Error(), last.Name()+" "+c.loss) {
 					t.Errorf("marked: %t, reported: %v; want the loss %q", marked, found, c.loss)
 				}
@@ -125,7 +126,7 @@ func TestLackedSnapshotStaysWithoutItsMark(t *testing.T) {
 	s := newSeries(t, (&fake{}).with(7))
 	lacked := s.make(State{7, 20, original}, Keep{})
 	made := s.make(State{7, million + 50, wrote(copied, 3, million+10, million+50)}, Keep{Count: 1})
-	if !errors.Is(made.Left, ErrFutureBackups) || s.list()[0] != lacked.Backup {
+	if !errors.Is(made.Left, ErrFutureBackups) || s.list()[0] != lacked.Snapshot {
 		t.Errorf("got %+v, want ErrFutureBackups and no removal", made)
 	}
 }
@@ -133,7 +134,7 @@ func TestLackedSnapshotStaysWithoutItsMark(t *testing.T) {
 func TestMarkGoesWhenTheWritesReturn(t *testing.T) {
 	s := newSeries(t, (&fake{}).with(7))
 	s.make(State{7, 20, original}, Keep{})
-	if s.loss(State{7, 10, copied}) == nil || s.list()[0].Mark != Buried {
+	if s.loss(State{7, 10, copied}) == nil || s.list()[0].Mark != destination.Buried {
 		t.Fatalf("the old copy has not marked %+v", s.list())
 	}
 	if found := s.loss(State{7, 20, original}); found != nil || s.list()[0].Mark != "" {
@@ -180,7 +181,7 @@ func TestSnapshotOfAForgottenForkStays(t *testing.T) {
 	if v := store.Lineage.Judge(fork.Point); v != lineage.Forgotten {
 		t.Fatalf("the verdict is %d, want Forgotten", v)
 	}
-	if made := s.make(store, Keep{Count: 1}); s.list()[0] != fork.Backup {
+	if made := s.make(store, Keep{Count: 1}); s.list()[0] != fork.Snapshot {
 		t.Errorf("%+v were removed, although nothing shows that the store has the writes of the first", made.Removed)
 	}
 }
@@ -201,10 +202,10 @@ func TestSnapshotOfAnotherCluster(t *testing.T) {
 		s := newSeries(t, (&fake{}).with(7))
 		s.make(store, Keep{})
 		other := s.make(State{8, restored + 5, c.other}, Keep{})
-		if found := s.loss(store); (found != nil) != c.reported || c.reported && found.Backup != other.Backup {
+		if found := s.loss(store); (found != nil) != c.reported || c.reported && found.Backup != other.Snapshot {
 			t.Errorf("%s: got the loss %v, want one: %t", name, found, c.reported)
 		}
-		if made := s.make(store, Keep{Count: 1}); made.Left != nil || len(made.Removed) != 1 || !slices.Contains(s.list(), other.Backup) {
+		if made := s.make(store, Keep{Count: 1}); made.Left != nil || len(made.Removed) != 1 || !slices.Contains(s.list(), other.Snapshot) {
 			t.Errorf("%s: got %+v, want that the store's old snapshot expires, and the other stays without a mark", name, made)
 		}
 	}
@@ -222,9 +223,9 @@ func TestAcceptedSnapshotSettlesItsClone(t *testing.T) {
 		"the clone is restored again": {State{8, 2*restored + 9, wrote(original.Restore(2*restored), 4, 2*restored, 2*restored+9)}, true},
 	} {
 		s := newSeries(t, (&fake{}).with(7))
-		assert.OK(t, PutMark(t.Context(), s.target, s.make(State{8, restored + 5, clone}, Keep{}).Backup, Accepted))
+		assert.OK(t, destination.PutMark(t.Context(), s.target, s.make(State{8, restored + 5, clone}, Keep{}).Snapshot, destination.Accepted))
 		later := s.make(c.later, Keep{})
-		if found := s.loss(State{7, 20, original}); (found != nil) != c.reported || c.reported && found.Backup != later.Backup {
+		if found := s.loss(State{7, 20, original}); (found != nil) != c.reported || c.reported && found.Backup != later.Snapshot {
 			t.Errorf("%s: got the loss %v, want one: %t", name, found, c.reported)
 		}
 	}
@@ -232,31 +233,31 @@ func TestAcceptedSnapshotSettlesItsClone(t *testing.T) {
 
 func TestLineageFileGoesWithItsSnapshot(t *testing.T) {
 	dir := t.TempDir()
-	s := newSeries(t, NewWriteDir(dir))
+	s := newSeries(t, destination.NewWriteDir(dir))
 	old := s.make(State{7, 10, copied}, Keep{})
 	names := fileNames(t, dir)
 	if len(names) != 2 || !strings.HasPrefix(names[0], strings.TrimSuffix(old.Name(), ".db")+".at-v1-") {
 		t.Fatalf("the directory has %q, want the lineage and its snapshot", names)
 	}
-	if l, err := ReadLineage(t.Context(), s.target, s.list()[0]); err != nil || l.Point() != copied.Point() {
+	if l, err := destination.ReadLineage(t.Context(), s.target, s.list()[0]); err != nil || l.Point() != copied.Point() {
 		t.Errorf("ReadLineage() = %+v, %v; want %+v", l, err, copied)
 	}
 
 	stray := func(cluster uint64, made time.Time) string {
-		name := Backup{Cluster: cluster, Time: made, Revision: 9, Point: copied.Point()}.pointName()
+		name := lineageName(destination.Snapshot{Cluster: cluster, Time: made, Revision: 9, Point: copied.Point()})
 		write(t, filepath.Join(dir, name))
 		return name
 	}
 	stray(7, s.now)
 	ofOther, ofUpload := stray(8, s.now), stray(7, s.now.Add(day-time.Minute))
 	made := s.make(State{7, 20, original}, Keep{Count: 1})
-	want := []string{ofUpload, made.pointName(), made.Name(), ofOther}
+	want := []string{ofUpload, lineageName(made.Snapshot), made.Name(), ofOther}
 	if got := fileNames(t, dir); !slices.Equal(got, want) {
 		t.Errorf("the directory has %q, want %q", got, want)
 	}
 
 	next := s.make(State{7, 20, original}, Keep{Count: 2})
-	want = []string{made.pointName(), made.Name(), next.pointName(), next.Name(), ofOther}
+	want = []string{lineageName(made.Snapshot), made.Name(), lineageName(next.Snapshot), next.Name(), ofOther}
 	if got := fileNames(t, dir); !slices.Equal(got, want) {
 		t.Errorf("a day later the directory has %q, want %q", got, want)
 	}
@@ -266,10 +267,10 @@ func TestDamagedLineageFile(t *testing.T) {
 	whole := original.Encode()
 	for name, content := range map[string][]byte{"empty": nil, "cut off": whole[:len(whole)/2], "text": []byte("text"), "of another point": copied.Encode()} {
 		dir := t.TempDir()
-		s := newSeries(t, NewWriteDir(dir))
+		s := newSeries(t, destination.NewWriteDir(dir))
 		damaged := s.make(State{7, 20, original}, Keep{})
-		assert.OK(t, os.WriteFile(filepath.Join(dir, damaged.pointName()), content, 0o600))
-		if l, err := ReadLineage(t.Context(), s.target, damaged.Backup); l != nil || err != nil {
+		assert.OK(t, os.WriteFile(filepath.Join(dir, lineageName(damaged.Snapshot)), content, 0o600))
+		if l, err := destination.ReadLineage(t.Context(), s.target, damaged.Snapshot); l != nil || err != nil {
 			t.Errorf("%s: ReadLineage() = %+v, %v; want neither", name, l, err)
 		}
 		if found := s.loss(State{7, million, copied}); found == nil || found.Loss != (lineage.Loss{Last: 20}) {
@@ -279,4 +280,9 @@ func TestDamagedLineageFile(t *testing.T) {
 			t.Errorf("%s: got %v and the files %q, want only the new snapshot and its lineage", name, made.Left, fileNames(t, dir))
 		}
 	}
+}
+
+// lineageName returns the name of the file that holds the lineage of a backup without encryption.
+func lineageName(b destination.Snapshot) string {
+	return strings.TrimSuffix(b.Name(), ".db") + ".at-" + b.Point.String()
 }

@@ -15,7 +15,16 @@ import (
 
 	"github.com/keelson-io/keelson/internal/backup/standing"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
+)
+
+var (
+	// ErrAltered means that a stored backup differs from its snapshot.
+	ErrAltered = errors.New("backup: the stored backup differs from the snapshot that was sent")
+	// ErrFutureBackups means that some backups have a higher revision than the new backup, or a future time. Such backups are retained.
+	// A higher revision occurs after a restore, or if two clusters with the same ID share a target.
+	ErrFutureBackups = errors.New("backup: some backups have a higher revision or a time in the future, so they are not removed. Perhaps another store uses this destination too, or the clock was wrong")
 )
 
 // Snapshot is the content of a new backup.
@@ -31,13 +40,13 @@ type Snapshot struct {
 
 // Made is the result of a successful backup.
 type Made struct {
-	Backup
+	destination.Snapshot
 	// Removed lists the old backups that were removed.
-	Removed []Backup
+	Removed []destination.Snapshot
 	// Locked lists the old backups that a lock in the bucket still protects. Their removal is retried after the next backup.
-	Locked []Backup
+	Locked []destination.Snapshot
 	// Former lists the backups from before a restore, with the highest revision first. They stay until they are Accepted.
-	Former []Backup
+	Former []destination.Snapshot
 	// Left is the error, if any, from removing incomplete or old backups. The new backup is still valid.
 	Left error
 
@@ -46,7 +55,7 @@ type Made struct {
 
 // Maker makes backups. Target, Cluster and Now are required.
 type Maker struct {
-	Target  Target
+	Target  destination.Target
 	Cluster uint64
 	Keep    Keep
 	// Interval is the usual time between two backups. A much longer gap may be a jump of the clock. If it is 0, the backups suggest one.
@@ -65,11 +74,13 @@ type Maker struct {
 }
 
 // Sweep removes incomplete backups. Call it before checking free space, because an incomplete backup may be as large as a full one.
-func (m *Maker) Sweep(ctx context.Context) error { return cause(ctx, m.Target.Sweep(ctx, m.Cluster)) }
+func (m *Maker) Sweep(ctx context.Context) error {
+	return destination.Cause(ctx, m.Target.Sweep(ctx, m.Cluster))
+}
 
 // Make stores a snapshot, verifies it and applies the retention policy. It does not close the snapshot.
 func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
-	made := &Made{Backup: Backup{Cluster: m.Cluster, Time: cmp.Or(s.Taken, m.Now()).UTC().Truncate(time.Millisecond), Revision: s.Revision, Size: s.Size}}
+	made := &Made{Snapshot: destination.Snapshot{Cluster: m.Cluster, Time: cmp.Or(s.Taken, m.Now()).UTC().Truncate(time.Millisecond), Revision: s.Revision, Size: s.Size}}
 	var content io.Reader = s
 	made.Encrypted = len(m.Recipients) > 0
 	if made.Encrypted {
@@ -80,15 +91,15 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 	}
 	// The lineage is stored first. In the other order, a crash in between would leave a backup that can be judged only by its revision.
 	var err error
-	if made.Point, err = putLineage(ctx, m.Target, made.Backup, s.Lineage); err != nil {
-		return nil, cause(ctx, err)
+	if made.Point, err = destination.PutLineage(ctx, m.Target, made.Snapshot, s.Lineage); err != nil {
+		return nil, destination.Cause(ctx, err)
 	}
-	sum, err := m.store(ctx, made.Backup, content)
+	sum, err := m.store(ctx, made.Snapshot, content)
 	if err == nil {
-		err = m.verify(ctx, made.Backup, sum)
+		err = m.verify(ctx, made.Snapshot, sum)
 	}
 	if err != nil {
-		discardErr := m.discard(ctx, made.Backup, err)
+		discardErr := m.discard(ctx, made.Snapshot, err)
 		return nil, errors.Join(err, discardErr)
 	}
 	copy(made.sum[:], sum)
@@ -96,11 +107,28 @@ func (m *Maker) Make(ctx context.Context, s *Snapshot) (*Made, error) {
 	return made, nil
 }
 
+// MakeWatched calls Sweep and Make, and aborts them if they hang. It does not call m.Progress.
+// The argument stall is the longest allowed time without progress. 0 means destination.DefaultStall.
+func (m *Maker) MakeWatched(ctx context.Context, s *Snapshot, stall time.Duration) (made *Made, err error) {
+	err = destination.Watched(ctx, cmp.Or(stall, destination.DefaultStall), func(ctx context.Context, p *destination.Watchdog) (err error) {
+		w := *m
+		w.Progress = p.Beat
+		sweepErr := w.Sweep(ctx)
+		p.Expect(2 * s.Size)
+		if made, err = w.Make(ctx, s); err != nil {
+			return errors.Join(err, sweepErr)
+		}
+		made.Left = errors.Join(sweepErr, made.Left)
+		return nil
+	})
+	return made, err
+}
+
 // discard removes a corrupt or unreadable backup, so that it is not mistaken for the newest good one.
 //
 // It keeps a backup whose verification was cancelled, as by a change of the leader. That backup is complete. The next leader may have
 // verified it by now, and may rely on it.
-func (m *Maker) discard(ctx context.Context, b Backup, why error) error {
+func (m *Maker) discard(ctx context.Context, b destination.Snapshot, why error) error {
 	onlyCancelled := ctx.Err() != nil && !errors.Is(why, ErrAltered)
 	if onlyCancelled {
 		return nil
@@ -110,18 +138,18 @@ func (m *Maker) discard(ctx context.Context, b Backup, why error) error {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanTime)
 	defer cancel()
-	return remove(ctx, m.Target, b)
+	return destination.RemoveSnapshot(ctx, m.Target, b)
 }
 
 // cleanTime is the timeout for removing a bad backup.
 const cleanTime = 10 * time.Second
 
 // store writes the content to the target and returns its SHA-256.
-func (m *Maker) store(ctx context.Context, b Backup, content io.Reader) ([]byte, error) {
+func (m *Maker) store(ctx context.Context, b destination.Snapshot, content io.Reader) ([]byte, error) {
 	sum := sha256.New()
-	r := io.TeeReader(progressReader{content, m.progress}, sum)
+	r := io.TeeReader(destination.ProgressReader(content, m.progress), sum)
 	if err := m.Target.Put(ctx, b, io.LimitReader(r, b.Size)); err != nil {
-		return nil, cause(ctx, err)
+		return nil, destination.Cause(ctx, err)
 	}
 	if b.Encrypted {
 		// Nobody decrypts the backup here, so nothing else would notice a missing end.
@@ -133,16 +161,16 @@ func (m *Maker) store(ctx context.Context, b Backup, content io.Reader) ([]byte,
 }
 
 // verify reads a backup back, and returns ErrAltered unless it has the SHA-256 of the bytes that were sent.
-func (m *Maker) verify(ctx context.Context, b Backup, sum []byte) error {
+func (m *Maker) verify(ctx context.Context, b destination.Snapshot, sum []byte) error {
 	stored, err := m.Target.Open(ctx, b.Name())
 	if err != nil {
-		return fmt.Errorf("read it back: %w", cause(ctx, err))
+		return fmt.Errorf("read it back: %w", destination.Cause(ctx, err))
 	}
 	defer stored.Close()
 	read := sha256.New()
-	n, err := io.Copy(read, progressReader{stored, m.progress})
+	n, err := io.Copy(read, destination.ProgressReader(stored, m.progress))
 	if err != nil {
-		return fmt.Errorf("read it back: %w", cause(ctx, err))
+		return fmt.Errorf("read it back: %w", destination.Cause(ctx, err))
 	}
 	if n != b.Size || !bytes.Equal(read.Sum(nil), sum) {
 		return fmt.Errorf("%w: %s", ErrAltered, b.Name())
@@ -152,12 +180,12 @@ func (m *Maker) verify(ctx context.Context, b Backup, sum []byte) error {
 
 // Preview returns what Make would do with a snapshot, if the target has the listed backups. It uses only the snapshot's revision and
 // lineage, and may read the lineages of other backups. It knows of no locks.
-func (m *Maker) Preview(ctx context.Context, listed []Backup, s *Snapshot) *Made {
-	made := &Made{Backup: Backup{Cluster: m.Cluster, Time: m.Now().UTC().Truncate(time.Millisecond), Revision: s.Revision, Encrypted: len(m.Recipients) > 0}}
+func (m *Maker) Preview(ctx context.Context, listed []destination.Snapshot, s *Snapshot) *Made {
+	made := &Made{Snapshot: destination.Snapshot{Cluster: m.Cluster, Time: m.Now().UTC().Truncate(time.Millisecond), Revision: s.Revision, Encrypted: len(m.Recipients) > 0}}
 	if m.Keep == (Keep{}) {
 		return made
 	}
-	v, err := m.decide(ctx, made.Backup, s.Lineage, listed)
+	v, err := m.decide(ctx, made.Snapshot, s.Lineage, listed)
 	made.Removed = v.surplus
 	made.Former = v.former
 	made.Left = cmp.Or(err, v.aheadError())
@@ -171,28 +199,28 @@ func (m *Maker) removeOld(ctx context.Context, made *Made, l *lineage.Lineage) e
 	}
 	all, err := m.Target.List(ctx)
 	if err != nil {
-		return fmt.Errorf("find old backups to remove: %w", cause(ctx, err))
+		return fmt.Errorf("find old backups to remove: %w", destination.Cause(ctx, err))
 	}
-	v, err := m.decide(ctx, made.Backup, l, all)
+	v, err := m.decide(ctx, made.Snapshot, l, all)
 	if err != nil {
 		return err
 	}
 	if l != nil {
-		defer removeStrays(ctx, m.Target, made.Backup)
+		defer destination.RemoveStrays(ctx, m.Target, made.Cluster, made.Time.Add(-maxClockSkew))
 	}
 	made.Former = v.former
 	var first error
 	failed := 0
 	for _, old := range v.surplus {
-		err := remove(ctx, m.Target, old)
+		err := destination.RemoveSnapshot(ctx, m.Target, old)
 		switch {
 		case err == nil:
 			made.Removed = append(made.Removed, old)
-		case errors.Is(err, ErrLocked):
+		case errors.Is(err, destination.ErrLocked):
 			made.Locked = append(made.Locked, old)
 		default:
 			// The error may affect only this backup. Try the others, unless ctx has ended.
-			first = cmp.Or(first, fmt.Errorf("remove %s: %w", old.Name(), cause(ctx, err)))
+			first = cmp.Or(first, fmt.Errorf("remove %s: %w", old.Name(), destination.Cause(ctx, err)))
 			failed++
 			if ctx.Err() != nil {
 				return first
@@ -210,32 +238,10 @@ func (m *Maker) removeOld(ctx context.Context, made *Made, l *lineage.Lineage) e
 	return v.aheadError()
 }
 
-// cause returns the reason why ctx ended, if ctx has ended and err is not nil. Otherwise it returns err.
-func cause(ctx context.Context, err error) error {
-	if ctx.Err() != nil && err != nil {
-		return context.Cause(ctx)
-	}
-	return err
-}
-
 func (m *Maker) progress() {
 	if m.Progress != nil {
 		m.Progress()
 	}
-}
-
-// progressReader calls progress after each read that returns data.
-type progressReader struct {
-	from     io.Reader
-	progress func()
-}
-
-func (r progressReader) Read(b []byte) (int, error) {
-	n, err := r.from.Read(b)
-	if n > 0 {
-		r.progress()
-	}
-	return n, err
 }
 
 // Keep is the retention policy. A backup is retained if Count or For selects it. The zero value retains all backups.
@@ -249,11 +255,11 @@ type Keep struct {
 // verdict is what a policy says about a cluster's backups. Only the surplus is removed.
 type verdict struct {
 	// surplus has the corrupt backups, and the old ones that the policy does not retain.
-	surplus []Backup
+	surplus []destination.Snapshot
 	// ahead counts those with writes that the new backup lacks, or a time in the future. They may be newer, or of another store.
 	ahead int
 	// former has those from before a restore. The new backup may be that of a restore drill, and these may be production's.
-	former []Backup
+	former []destination.Snapshot
 }
 
 func (v verdict) aheadError() error {
@@ -265,23 +271,23 @@ func (v verdict) aheadError() error {
 
 // decide returns what the retention policy says about the listed backups, after a new backup with the given lineage was made.
 // It removes nothing. It returns a *BuriedError if no backup may be removed.
-func (m *Maker) decide(ctx context.Context, made Backup, l *lineage.Lineage, listed []Backup) (v verdict, _ error) {
+func (m *Maker) decide(ctx context.Context, made destination.Snapshot, l *lineage.Lineage, listed []destination.Snapshot) (v verdict, _ error) {
 	own := ofCluster(m.Cluster, listed)
-	slices.SortFunc(own, func(a, b Backup) int { return byRevision(b, a) }) // a wrong clock must not decide which are the newest
+	slices.SortFunc(own, func(a, b destination.Snapshot) int { return byRevision(b, a) }) // a wrong clock must not decide which are the newest
 	store := State{m.Cluster, made.Revision, l}
 
 	// If the store has gone back, for example to an old disk, its new backups would push out those that have the lost writes.
 	for i, found := range store.Standings(own) {
-		if found.Lacked() && own[i].Mark == Buried { // without the mark, the backup may merely be newer than the one that was made
+		if found.Lacked() && own[i].Mark == destination.Buried { // without the mark, the backup may merely be newer than the one that was made
 			return v, &BuriedError{Backup: own[i]}
 		}
 	}
 
 	// candidates has the backups to which Keep applies, the newest first.
-	candidates := []Backup{made}
-	var accepted []Backup
+	candidates := []destination.Snapshot{made}
+	var accepted []destination.Snapshot
 	recalled := store.recallForgotten(ctx, m.Target, own)
-	for i, found := range store.standingsWith(own, func(b Backup) standing.Observation { return recalled[b.Name()] }) {
+	for i, found := range store.standingsWith(own, func(b destination.Snapshot) standing.Observation { return recalled[b.Name()] }) {
 		old := own[i]
 		datedInFuture := old.Time.After(made.Time.Add(maxClockSkew))
 		ofPresentHistory := found == standing.Held || found == standing.Assumed
@@ -321,7 +327,7 @@ const pausesInPeriod = 8
 // one. Each other counts for a little, so that backups still expire after the schedule has become slower.
 //
 // The continuous backup has a rule of its own: DESIGN.md in package archive says why.
-func (k Keep) ages(line []Backup, usual time.Duration) []time.Duration {
+func (k Keep) ages(line []destination.Snapshot, usual time.Duration) []time.Duration {
 	var gaps []time.Duration
 	for i, b := range line[1:] {
 		gaps = append(gaps, max(line[i].Time.Sub(b.Time), 0))

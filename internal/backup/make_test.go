@@ -3,10 +3,13 @@ package backup
 import (
 	"context"
 	"errors"
+	"fmt"
 	"reflect"
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 func TestMake(t *testing.T) {
@@ -17,8 +20,8 @@ func TestMake(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := Backup{Cluster: 7, Time: at("2026-11-26T02:00:00Z"), Revision: 42, Size: 7}
-	if made.Backup != want || made.Left != nil || steps < 2 {
+	want := destination.Snapshot{Cluster: 7, Time: at("2026-11-26T02:00:00Z"), Revision: 42, Size: 7}
+	if made.Snapshot != want || made.Left != nil || steps < 2 {
 		t.Errorf("got %+v after %d progress calls, want revision 42, size 7 and at least 2 calls", made, steps)
 	}
 	if got := f.has(); !slices.Equal(got, []string{want.Name()}) || string(f.files[want.Name()]) != "content" {
@@ -41,7 +44,7 @@ func TestMakeFails(t *testing.T) {
 		"put":     {&fake{put: refuse}, snapshotOf("content", 42), refused},
 		"open":    {&fake{open: refuse}, snapshotOf("content", 42), refused},
 		"altered": {&fake{flip: true}, snapshotOf("content", 42), ErrAltered},
-		"short":   {&fake{}, short, ErrShort},
+		"short":   {&fake{}, short, destination.ErrShort},
 	} {
 		want := c.target.with(7, old...).has()
 		m := &Maker{Target: c.target, Cluster: 7, Keep: Keep{Count: 1}, Now: fixed("2026-11-26T02:00:00Z")}
@@ -187,6 +190,26 @@ func TestRemovingRefused(t *testing.T) {
 		made, err := m.Make(t.Context(), snapshotOf("content", 42))
 		if err != nil || !errors.Is(made.Left, refused) || len(f.has()) != 2 {
 			t.Errorf("Make() = %+v, %v, with files %q; want the refusal in Left and 2 files", made, err, f.has())
+		}
+	}
+}
+
+// TestOneRemovalFails checks that one failed removal does not prevent the others. A locked backup is not an error.
+func TestOneRemovalFails(t *testing.T) {
+	denied := errors.New("denied")
+	for _, why := range []error{destination.ErrLocked, denied} {
+		f := (&fake{}).with(7, "2026-11-23T02:00:00Z", "2026-11-24T02:00:00Z", "2026-11-25T02:00:00Z")
+		asked := 0
+		f.remove = func(context.Context) error {
+			if asked++; asked == 1 {
+				return fmt.Errorf("refused: %w", why)
+			}
+			return nil
+		}
+		m := &Maker{Target: f, Cluster: 7, Keep: Keep{Count: 1}, Now: fixed("2026-11-26T02:00:00Z")}
+		made, err := m.Make(t.Context(), snapshotOf("content", 42))
+		if err != nil || errors.Is(made.Left, denied) != (why == denied) || (len(made.Locked) == 1) != (why == destination.ErrLocked) || len(made.Removed) != 2 || len(f.has()) != 2 {
+			t.Errorf("refusal %v: Make() = %+v, %v, with files %q; want the refusal reported and 2 other backups removed", why, made, err, f.has())
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
@@ -20,35 +21,35 @@ type State struct {
 	Lineage *lineage.Lineage
 }
 
-// Copy describes the backup to package standing.
-func (b Backup) Copy() standing.Copy {
-	c := standing.Copy{Cluster: b.Cluster, Revision: b.Revision, Point: b.Point, Accepted: b.Mark == Accepted}
-	if b.Mark == Buried {
+// CopyOf describes a backup to package standing.
+func CopyOf(b destination.Snapshot) standing.Copy {
+	c := standing.Copy{Cluster: b.Cluster, Revision: b.Revision, Point: b.Point, Accepted: b.Mark == destination.Accepted}
+	if b.Mark == destination.Buried {
 		c.Seen = standing.Missing
 	}
 	return c
 }
 
 // Standings returns how each backup stands to the store.
-func (s State) Standings(all []Backup) []standing.Standing {
-	return s.standingsWith(all, func(Backup) standing.Observation { return 0 })
+func (s State) Standings(all []destination.Snapshot) []standing.Standing {
+	return s.standingsWith(all, func(destination.Snapshot) standing.Observation { return 0 })
 }
 
 // standingsWith is like Standings, for a caller that knows more than the marks.
-func (s State) standingsWith(all []Backup, seen func(Backup) standing.Observation) []standing.Standing {
+func (s State) standingsWith(all []destination.Snapshot, seen func(destination.Snapshot) standing.Observation) []standing.Standing {
 	copies := make([]standing.Copy, len(all))
 	for i, b := range all {
-		copies[i] = b.Copy()
+		copies[i] = CopyOf(b)
 		copies[i].Seen = cmp.Or(seen(b), copies[i].Seen)
 	}
 	return standing.Of(standing.Reference{Cluster: s.Cluster, Revision: s.Revision, Lineage: s.Lineage}, copies)
 }
 
-// Standings returns how each backup stands to a store that is restored from b. The lineage is that of b, and may be nil.
-func (b Backup) Standings(l *lineage.Lineage, all []Backup) []standing.Standing {
+// StandingsTo returns how each backup stands to a store that is restored from b. The lineage is that of b, and may be nil.
+func StandingsTo(b destination.Snapshot, l *lineage.Lineage, all []destination.Snapshot) []standing.Standing {
 	all = slices.Clone(all)
 	for i := range all {
-		if b.Mark == Buried && all[i].Mark == Buried { // the marks are those of a store that lacks both
+		if b.Mark == destination.Buried && all[i].Mark == destination.Buried { // the marks are those of a store that lacks both
 			all[i].Mark = ""
 		}
 	}
@@ -59,12 +60,12 @@ func (b Backup) Standings(l *lineage.Lineage, all []Backup) []standing.Standing 
 // It returns the first error of a new mark.
 //
 // The listing must be older than s. Otherwise a backup that another server has just made would be marked as buried.
-func (s State) Review(ctx context.Context, t Target, all []Backup) error {
+func (s State) Review(ctx context.Context, t destination.Target, all []destination.Snapshot) error {
 	return s.updateMarks(ctx, t, all, s.Standings(all))
 }
 
 // updateMarks is Review for standings that the caller has found.
-func (s State) updateMarks(ctx context.Context, t Target, all []Backup, standings []standing.Standing) (failed error) {
+func (s State) updateMarks(ctx context.Context, t destination.Target, all []destination.Snapshot, standings []standing.Standing) (failed error) {
 	for i, b := range all {
 		found := standings[i]
 		if b.Cluster != s.Cluster || found == standing.Accepted {
@@ -72,27 +73,27 @@ func (s State) updateMarks(ctx context.Context, t Target, all []Backup, standing
 		}
 		all[i].Mark = ""
 		if found.Lacked() {
-			all[i].Mark = Buried
+			all[i].Mark = destination.Buried
 		}
 		if all[i].Mark == b.Mark || t == nil || failed != nil {
 			continue
 		}
 		switch {
 		case found.Lacked():
-			failed = PutMark(ctx, t, b, Buried)
+			failed = destination.PutMark(ctx, t, b, destination.Buried)
 		case found.Proven():
 			// The writes have returned, as after a restore of this backup. Anything short of proof leaves the stored mark alone.
-			_ = t.Remove(ctx, b.Name()+string(Buried)) // only the listings of commands show a mark that stays
+			_ = t.Remove(ctx, b.Name()+string(destination.Buried)) // only the listings of commands show a mark that stays
 		}
 	}
 	return failed
 }
 
 // FindBuried returns the loss that a reviewed listing shows, or nil. A backup of the store's own cluster goes before one of a relative.
-func (s State) FindBuried(ctx context.Context, t Target, all []Backup) *BuriedError {
+func (s State) FindBuried(ctx context.Context, t destination.Target, all []destination.Snapshot) *BuriedError {
 	b, own := furthestBuried(ofCluster(s.Cluster, all))
 	if !own {
-		var lacked []Backup
+		var lacked []destination.Snapshot
 		for i, found := range s.Standings(all) {
 			if found.Lacked() && all[i].Cluster != s.Cluster {
 				lacked = append(lacked, all[i])
@@ -104,8 +105,8 @@ func (s State) FindBuried(ctx context.Context, t Target, all []Backup) *BuriedEr
 		b = slices.MaxFunc(lacked, byRevision)
 	}
 	e := &BuriedError{Backup: b, ofOther: !own}
-	if s.Standings([]Backup{b})[0] == standing.Buried {
-		theirs, _ := ReadLineage(ctx, t, b) // the point alone proves the loss
+	if s.Standings([]destination.Snapshot{b})[0] == standing.Buried {
+		theirs, _ := destination.ReadLineage(ctx, t, b) // the point alone proves the loss
 		e.Loss = cmp.Or(s.Lineage.LossTo(theirs), lineage.Loss{Last: b.Point.Tally.Revision, Settings: b.Point.Tally.Revision == 0})
 	}
 	return e
@@ -116,11 +117,11 @@ func (s State) FindBuried(ctx context.Context, t Target, all []Backup) *BuriedEr
 //
 // It walks from the newest backup to the oldest. If the store has a backup's writes, it also has all that the backup has. So the lineage
 // that lies beside that backup can answer for the older ones.
-func (s State) recallForgotten(ctx context.Context, t Target, own []Backup) map[string]standing.Observation {
-	own = slices.DeleteFunc(slices.Clone(own), func(b Backup) bool { return !s.Lineage.Related(b.Point) })
-	slices.SortFunc(own, func(a, b Backup) int { return cmp.Compare(b.Point.Number, a.Point.Number) })
+func (s State) recallForgotten(ctx context.Context, t destination.Target, own []destination.Snapshot) map[string]standing.Observation {
+	own = slices.DeleteFunc(slices.Clone(own), func(b destination.Snapshot) bool { return !s.Lineage.Related(b.Point) })
+	slices.SortFunc(own, func(a, b destination.Snapshot) int { return cmp.Compare(b.Point.Number, a.Point.Number) })
 	recalled := map[string]standing.Observation{}
-	var next Backup // the oldest so far that the store has
+	var next destination.Snapshot // the oldest so far that the store has
 	var older *lineage.Lineage
 	for _, b := range own {
 		standingBy := func(l *lineage.Lineage) standing.Standing {
@@ -131,7 +132,7 @@ func (s State) recallForgotten(ctx context.Context, t Target, own []Backup) map[
 			next = b
 		case standing.Forgotten, standing.Raised:
 			if !standingBy(older).Proven() {
-				older, _ = ReadLineage(ctx, t, next) // after an error the backup stays, and the next retention tries again
+				older, _ = destination.ReadLineage(ctx, t, next) // after an error the backup stays, and the next retention tries again
 			}
 			if standingBy(older).Proven() {
 				recalled[b.Name()], next = standing.InStore, b
@@ -142,10 +143,10 @@ func (s State) recallForgotten(ctx context.Context, t Target, own []Backup) map[
 }
 
 // furthestBuried returns the buried backup with the highest revision.
-func furthestBuried(own []Backup) (Backup, bool) {
-	buried := withMark(own, Buried)
+func furthestBuried(own []destination.Snapshot) (destination.Snapshot, bool) {
+	buried := withMark(own, destination.Buried)
 	if len(buried) == 0 {
-		return Backup{}, false
+		return destination.Snapshot{}, false
 	}
 	return buried[0], true
 }
@@ -153,7 +154,7 @@ func furthestBuried(own []Backup) (Backup, bool) {
 // BuriedError means that a backup has writes that the store lacks. It wraps ErrFutureBackups.
 type BuriedError struct {
 	// Backup is the buried backup with the highest revision.
-	Backup Backup
+	Backup destination.Snapshot
 	// Loss is zero if the loss is not certain.
 	Loss lineage.Loss
 
@@ -185,18 +186,18 @@ type Findings struct {
 
 // LastEncrypted reports whether a cluster's last backup is encrypted. For a cluster without backups, the others in the list decide: it
 // may be one of them, with a new ID.
-func LastEncrypted(all []Backup, cluster uint64) bool {
+func LastEncrypted(all []destination.Snapshot, cluster uint64) bool {
 	own := ofCluster(cluster, all)
 	if present := withMark(own, ""); len(present) > 0 {
 		last := present[0]
 		// The store may have gone back to a time before the encryption began.
-		lostAndEncrypted := func(b Backup) bool { return b.Mark != "" && b.Encrypted && b.Time.After(last.Time) }
+		lostAndEncrypted := func(b destination.Snapshot) bool { return b.Mark != "" && b.Encrypted && b.Time.After(last.Time) }
 		return last.Encrypted || slices.ContainsFunc(own, lostAndEncrypted)
 	}
 	if len(own) > 0 {
 		all = own
 	}
-	return len(all) > 0 && slices.MaxFunc(all, func(a, b Backup) int { return a.Time.Compare(b.Time) }).Encrypted
+	return len(all) > 0 && slices.MaxFunc(all, func(a, b destination.Snapshot) int { return a.Time.Compare(b.Time) }).Encrypted
 }
 
 // start is the store's revision when the Runner began. It is needed only for backups without a lineage: clients may take the
@@ -231,7 +232,7 @@ func (r *Runner) committed(ctx context.Context) (int64, error) {
 
 // markBuried stores the marks that a listing calls for, and returns the loss that it shows. A mark that cannot be stored is remembered,
 // and stops no backup.
-func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, error) {
+func (r *Runner) markBuried(ctx context.Context, all []destination.Snapshot) (*BuriedError, error) {
 	s := State{Cluster: r.o.Cluster}
 	if r.o.Committed == nil {
 		return s.FindBuried(ctx, r.o.Target, all), nil
@@ -244,7 +245,7 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, er
 		s.Lineage = r.o.Lineage()
 	}
 	failed := s.updateMarks(ctx, r.o.Target, all, s.standingsWith(all, r.observe))
-	for _, b := range withMark(all, Buried) {
+	for _, b := range withMark(all, destination.Buried) {
 		r.buried[b.Name()] = true
 	}
 	r.start = nil
@@ -256,7 +257,7 @@ func (r *Runner) markBuried(ctx context.Context, all []Backup) (*BuriedError, er
 }
 
 // observe returns what the Runner knows of a backup besides its mark.
-func (r *Runner) observe(b Backup) standing.Observation {
+func (r *Runner) observe(b destination.Snapshot) standing.Observation {
 	// A backup from before the start with a higher revision has lost writes, even if clients have taken the store past it since.
 	aheadAtStart := false
 	if r.start != nil {
@@ -271,7 +272,7 @@ func (r *Runner) observe(b Backup) standing.Observation {
 }
 
 // review stores the marks that a listing calls for, and returns its findings.
-func (r *Runner) review(ctx context.Context, all []Backup) (f Findings, err error) {
+func (r *Runner) review(ctx context.Context, all []destination.Snapshot) (f Findings, err error) {
 	if f.Buried, err = r.markBuried(ctx, all); err != nil {
 		return Findings{}, err
 	}
@@ -301,6 +302,21 @@ func (r *Runner) reviewDue() bool {
 }
 
 // byRevision orders the backups of one history as they were made, even if the clock was wrong.
-func byRevision(a, b Backup) int {
+func byRevision(a, b destination.Snapshot) int {
 	return cmp.Or(cmp.Compare(a.Revision, b.Revision), a.Time.Compare(b.Time))
+}
+
+// ofCluster returns the backups of a cluster, newest first.
+func ofCluster(cluster uint64, all []destination.Snapshot) []destination.Snapshot {
+	own := slices.DeleteFunc(slices.Clone(all), func(b destination.Snapshot) bool { return b.Cluster != cluster })
+	destination.SortSnapshots(own)
+	slices.Reverse(own)
+	return own
+}
+
+// withMark returns the backups that have this mark, with the highest revision first.
+func withMark(all []destination.Snapshot, mark destination.Mark) []destination.Snapshot {
+	found := slices.DeleteFunc(slices.Clone(all), func(b destination.Snapshot) bool { return b.Mark != mark })
+	slices.SortFunc(found, func(a, b destination.Snapshot) int { return byRevision(b, a) })
+	return found
 }

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/simtime"
@@ -42,7 +43,7 @@ func runGuarded(t *testing.T, target *fake, revision int64, set func(*Options)) 
 }
 
 // wantBuried checks the revision of the reported backup. 0 stands for none.
-func (s *guardedStore) wantBuried(t *testing.T, revision int64) (b Backup) {
+func (s *guardedStore) wantBuried(t *testing.T, revision int64) (b destination.Snapshot) {
 	t.Helper()
 	if e := s.found.Load().Buried; e != nil {
 		b = e.Backup
@@ -57,7 +58,7 @@ func (s *guardedStore) wantBuried(t *testing.T, revision int64) (b Backup) {
 func daily(days int) *fake {
 	f := &fake{files: map[string][]byte{}}
 	for i := range days {
-		f.files[Backup{Cluster: 7, Time: at("1999-12-31T02:00:00Z").AddDate(0, 0, -i), Revision: int64(100 - i)}.Name()] = []byte("old")
+		f.files[destination.Snapshot{Cluster: 7, Time: at("1999-12-31T02:00:00Z").AddDate(0, 0, -i), Revision: int64(100 - i)}.Name()] = []byte("old")
 	}
 	return f
 }
@@ -103,7 +104,7 @@ func TestBuriedSnapshotIsKept(t *testing.T) {
 				if f.missing(before) > 0 || s.Stats().Last.Revision != 300 {
 					t.Errorf("the target has %q, want the old backups and new ones", f.has())
 				}
-				if err := PutMark(t.Context(), f, s.wantBuried(t, 100), Accepted); err != nil {
+				if err := destination.PutMark(t.Context(), f, s.wantBuried(t, 100), destination.Accepted); err != nil {
 					t.Fatal(err)
 				}
 				synctest.Sleep(time.Minute)
@@ -148,7 +149,7 @@ func TestNewLeaderFindsNothingBuried(t *testing.T) {
 		s := runGuarded(t, f, 100, func(o *Options) { o.Leads = leads.Load })
 		defer s.stop()
 		s.revision.Store(200)
-		_ = f.PutObject(t.Context(), Backup{Cluster: 7, Time: time.Now().Add(-time.Hour), Revision: 150}.Name(), nil)
+		_ = f.PutObject(t.Context(), destination.Snapshot{Cluster: 7, Time: time.Now().Add(-time.Hour), Revision: 150}.Name(), nil)
 		leads.Store(true)
 		synctest.Sleep(time.Minute)
 		s.wantBuried(t, 0)
@@ -164,7 +165,7 @@ func TestStartingFollowerBuriesNothing(t *testing.T) {
 		s := runGuarded(t, f, 100, func(o *Options) { o.Leads = leads.Load })
 		defer s.stop()
 		s.revision.Store(200)
-		_ = f.PutObject(t.Context(), Backup{Cluster: 7, Time: time.Now().Add(-time.Hour), Revision: 150}.Name(), nil)
+		_ = f.PutObject(t.Context(), destination.Snapshot{Cluster: 7, Time: time.Now().Add(-time.Hour), Revision: 150}.Name(), nil)
 		synctest.Sleep(time.Minute)
 		leads.Store(true)
 		synctest.Sleep(time.Minute)
@@ -246,7 +247,7 @@ func TestSlowerScheduleStillExpires(t *testing.T) {
 
 func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
 	slow.Test(t)
-	for name, last := range map[string]Backup{
+	for name, last := range map[string]destination.Snapshot{
 		"a restart":        {Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 100},
 		"a new cluster ID": {Cluster: 8, Time: at("1999-12-31T02:00:00Z"), Revision: 500},
 		"an old image":     {Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 500},
@@ -271,7 +272,7 @@ func TestEncryptionEndsOnlyOnRequest(t *testing.T) {
 func TestOldImageKeepsEncryption(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		f := daily(3)
-		f.files[Backup{Cluster: 7, Time: at("1999-12-31T03:00:00Z"), Revision: 500, Encrypted: true}.Name()] = nil
+		f.files[destination.Snapshot{Cluster: 7, Time: at("1999-12-31T03:00:00Z"), Revision: 500, Encrypted: true}.Name()] = nil
 		s := runGuarded(t, f, 100, nil)
 		defer s.stop()
 		if synctest.Sleep(day); !s.found.Load().Unencrypted || s.Stats().Successes > 0 {

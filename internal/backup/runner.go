@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
@@ -22,7 +23,7 @@ import (
 type Options struct {
 	// Source returns a snapshot of the current state.
 	Source func(context.Context) (*Snapshot, error)
-	Target Target
+	Target destination.Target
 	// Schedule says when backups are due. Keep says which ones are retained.
 	Schedule Schedule
 	Keep     Keep
@@ -56,26 +57,26 @@ type Options struct {
 	Verify func(io.Reader) error
 	// Now returns the wall clock time. The default is time.Now.
 	Now func() time.Time
-	// Stall is a timeout: an operation is aborted if it makes no progress for this long. 0 means DefaultStall.
+	// Stall is a timeout: an operation is aborted if it makes no progress for this long. 0 means destination.DefaultStall.
 	Stall time.Duration
 }
 
 // Runner makes backups on a schedule.
 type Runner struct {
 	o        Options
-	slot     chan struct{} // holds a token while an operation on the target runs
-	watchdog *watchdog     // detects that the running operation hangs
+	slot     chan struct{}         // holds a token while an operation on the target runs
+	watchdog *destination.Watchdog // detects that the running operation hangs
 	requests chan stepRequest
 	listed   chan struct{} // capacity 1
 	settled  atomic.Bool
 
 	// Only Run's goroutine uses the fields of this group.
-	known      bool      // true if the backups were listed since this server became the leader
-	have       []Backup  // this cluster's backups, newest first
-	fails      int       // number of consecutive failures
-	makeFailed bool      // the last backup that this leader began has failed
-	began      time.Time // when Run was called
-	madeOne    bool      // a backup was made since then
+	known      bool                   // true if the backups were listed since this server became the leader
+	have       []destination.Snapshot // this cluster's backups, newest first
+	fails      int                    // number of consecutive failures
+	makeFailed bool                   // the last backup that this leader began has failed
+	began      time.Time              // when Run was called
+	madeOne    bool                   // a backup was made since then
 	// verified holds the result of verification, by backup name. Unchecked backups are absent.
 	verified    map[string]bool
 	futureDated map[string]bool // see noteFutureDated
@@ -104,15 +105,13 @@ const (
 	maxClockSkew = time.Hour
 	// clockPatience is how long a clock that begins in 1970 gets to be set.
 	clockPatience = 5 * time.Minute
-	// grace is how long to wait for a cancelled operation to return.
-	grace = 2 * time.Second
 )
 
 var (
 	// errNotLeading means that an operation was cancelled because the leader changed.
 	errNotLeading = errors.New("another server makes the backups now")
 	// errBusy means that a cancelled operation is still running.
-	errBusy = fmt.Errorf("%w: the previous operation has not finished", ErrStalled)
+	errBusy = fmt.Errorf("%w: the previous operation has not finished", destination.ErrStalled)
 )
 
 // NewRunner returns a Runner, which does nothing until Run is called.
@@ -120,16 +119,16 @@ func NewRunner(o Options) *Runner {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	o.Stall = cmp.Or(o.Stall, DefaultStall)
+	o.Stall = cmp.Or(o.Stall, destination.DefaultStall)
 	return &Runner{
-		o: o, slot: make(chan struct{}, 1), watchdog: newWatchdog(o.Stall), verified: map[string]bool{}, buried: map[string]bool{},
+		o: o, slot: make(chan struct{}, 1), watchdog: destination.NewWatchdog(o.Stall), verified: map[string]bool{}, buried: map[string]bool{},
 		requests: make(chan stepRequest), listed: make(chan struct{}, 1),
 	}
 }
 
 // Run makes backups until ctx ends. If an attempt fails, Run logs the error and tries again.
 func (r *Runner) Run(ctx context.Context) error {
-	ctx = WithWarnings(ctx, func(err error) { r.o.Logger.Warn(err.Error()) })
+	ctx = destination.WithWarnings(ctx, func(err error) { r.o.Logger.Warn(err.Error()) })
 	r.began = time.Now()
 	r.noteStart(ctx)
 	r.probe(ctx)
@@ -229,7 +228,7 @@ func (r *Runner) untilDue() time.Duration {
 
 // ageUnknown reports whether a backup lacks writes, and may be of any age. A clock that is never set shows the same times in each boot,
 // and may never reach the next time of the schedule. Such a machine would never make a second backup.
-func (r *Runner) ageUnknown(b Backup, now time.Time) bool {
+func (r *Runner) ageUnknown(b destination.Snapshot, now time.Time) bool {
 	clockStaysUnset := walltime.Unset(now.UnixMilli()) && time.Since(r.began) >= clockPatience
 	if !clockStaysUnset || r.madeOne {
 		return false
@@ -238,7 +237,7 @@ func (r *Runner) ageUnknown(b Backup, now time.Time) bool {
 }
 
 // last returns the backup from which the schedule counts. It may still be unverified.
-func (r *Runner) last(now time.Time) (Backup, bool) {
+func (r *Runner) last(now time.Time) (destination.Snapshot, bool) {
 	for _, b := range r.have {
 		good, checked := r.verified[b.Name()]
 		switch {
@@ -255,7 +254,7 @@ func (r *Runner) last(now time.Time) (Backup, bool) {
 			return b, true
 		}
 	}
-	return Backup{}, false
+	return destination.Snapshot{}, false
 }
 
 // verifyLatest verifies backups, newest first, until it finds a good one.
@@ -266,16 +265,16 @@ func (r *Runner) verifyLatest(ctx context.Context) error {
 			return nil
 		}
 		err := r.callAsLeader(ctx, func(ctx context.Context) error {
-			r.watchdog.expect(b.Size)
+			r.watchdog.Expect(b.Size)
 			stored, err := r.o.Target.Open(ctx, b.Name())
 			if err != nil {
 				return err
 			}
 			defer stored.Close()
 			if b.Encrypted {
-				return CheckEncrypted(progressReader{stored, r.watchdog.beat})
+				return CheckEncrypted(destination.ProgressReader(stored, r.watchdog.Beat))
 			}
-			return r.o.Verify(progressReader{stored, r.watchdog.beat})
+			return r.o.Verify(destination.ProgressReader(stored, r.watchdog.Beat))
 		})
 		switch {
 		case errors.Is(err, ErrAltered):
@@ -316,7 +315,7 @@ func (r *Runner) failed(ctx context.Context, err error, what string) time.Durati
 
 // refresh lists the target's backups and verifies the latest one.
 func (r *Runner) refresh(ctx context.Context) error {
-	var all []Backup
+	var all []destination.Snapshot
 	var found Findings
 	err := r.callAsLeader(ctx, func(ctx context.Context) (err error) {
 		if all, err = r.o.Target.List(ctx); err != nil {
@@ -375,23 +374,23 @@ func (r *Runner) make(ctx context.Context) error {
 		}
 	}
 	err := r.callAsLeader(ctx, func(ctx context.Context) error {
-		m := &Maker{Target: r.o.Target, Cluster: r.o.Cluster, Keep: keep, Recipients: r.o.Recipients, Now: r.o.Now, Altered: altered, Progress: r.watchdog.beat}
+		m := &Maker{Target: r.o.Target, Cluster: r.o.Cluster, Keep: keep, Recipients: r.o.Recipients, Now: r.o.Now, Altered: altered, Progress: r.watchdog.Beat}
 		m.Interval = longestInterval(r.o.Schedule, r.now())
 		m.discarding = func(name string) { discarded.Store(&name) }
 		sweepErr := m.Sweep(ctx)
 		if r.o.Ready != nil {
 			if err := r.o.Ready(ctx); err != nil {
-				return errors.Join(cause(ctx, err), sweepErr)
+				return errors.Join(destination.Cause(ctx, err), sweepErr)
 			}
 		}
-		r.watchdog.suspend()
+		r.watchdog.Suspend()
 		snapshot, err := r.o.Source(ctx)
-		r.watchdog.beat()
+		r.watchdog.Beat()
 		if err != nil {
-			return fmt.Errorf("make the snapshot: %w", cause(ctx, err))
+			return fmt.Errorf("make the snapshot: %w", destination.Cause(ctx, err))
 		}
 		defer snapshot.Close()
-		r.watchdog.expect(2 * snapshot.Size)
+		r.watchdog.Expect(2 * snapshot.Size)
 		if made, err = m.Make(ctx, snapshot); err != nil {
 			return errors.Join(err, sweepErr)
 		}
@@ -402,9 +401,9 @@ func (r *Runner) make(ctx context.Context) error {
 	r.update(func(s *Stats) {
 		s.Running = false
 		if err == nil {
-			r.noteLastTime(made.Backup)
+			r.noteLastTime(made.Snapshot)
 			r.made = *made
-			s.succeed(made.Backup, r.now(), took)
+			s.succeed(made.Snapshot, r.now(), took)
 		}
 	})
 	if name := discarded.Load(); name != nil {
@@ -413,7 +412,7 @@ func (r *Runner) make(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.have, r.verified = []Backup{made.Backup}, map[string]bool{made.Name(): true}
+	r.have, r.verified = []destination.Snapshot{made.Snapshot}, map[string]bool{made.Name(): true}
 	r.madeOne = true
 	r.logMade(made, took)
 	return nil
@@ -449,24 +448,24 @@ func (r *Runner) callWhile(ctx context.Context, holds func() bool, do func(conte
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	r.watchdog.start()
+	r.watchdog.Start()
 	done := make(chan error, 1)
 	go func() {
 		err := contain.Call(ctx, func() error { return do(ctx) })
 		<-r.slot
 		done <- err
 	}()
-	ticker := time.NewTicker(watchEvery)
+	ticker := time.NewTicker(destination.WatchEvery)
 	defer ticker.Stop()
 	for {
 		select {
 		case err := <-done:
-			return cause(ctx, err)
+			return destination.Cause(ctx, err)
 		case <-ticker.C:
 			if !holds() {
 				cancel(errNotLeading)
 			}
-			if err := r.watchdog.err(); err != nil {
+			if err := r.watchdog.Err(); err != nil {
 				cancel(err)
 			}
 			if ctx.Err() == nil {
@@ -479,7 +478,7 @@ func (r *Runner) callWhile(ctx context.Context, holds func() bool, do func(conte
 			if err == nil {
 				return nil
 			}
-		case <-time.After(grace):
+		case <-time.After(destination.Grace):
 		}
 		return context.Cause(ctx)
 	}
@@ -540,7 +539,7 @@ func (r *Runner) Settled() bool { return r.settled.Load() }
 func (r *Runner) Listed() <-chan struct{} { return r.listed }
 
 // Last returns Stats.Last and its age. A clock that goes back does not make the backup younger.
-func (r *Runner) Last() (Backup, time.Duration) {
+func (r *Runner) Last() (destination.Snapshot, time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.stats.Last, max(r.now().Sub(r.stats.Last.Time), time.Since(r.lastAt))
@@ -554,7 +553,7 @@ func (r *Runner) LastMade() (name string, sum [sha256.Size]byte) {
 }
 
 // noteLastTime is called with r.mu locked, before b becomes Stats.Last.
-func (r *Runner) noteLastTime(b Backup) {
+func (r *Runner) noteLastTime(b destination.Snapshot) {
 	if b.Name() != r.stats.Last.Name() {
 		r.lastAt = time.Now().Add(-max(r.now().Sub(b.Time), 0))
 	}

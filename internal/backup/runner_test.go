@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
@@ -63,7 +64,7 @@ func run(t *testing.T, target *fake, set func(*Options)) *bench {
 // times returns the day and time of each backup in the target.
 func (b *bench) times() (times []string) {
 	for _, name := range b.target.has() {
-		one, _ := Parse(name)
+		one, _ := destination.ParseSnapshotName(name)
 		times = append(times, one.Time.Format("02 15:04"))
 	}
 	return times
@@ -263,13 +264,13 @@ func TestLeaderChangeDuringVerify(t *testing.T) {
 func TestSweepBeforeSpaceCheck(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		path := t.TempDir()
-		left := filepath.Join(path, Backup{Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 1}.Name()+".1"+partSuffix)
+		left := filepath.Join(path, destination.Snapshot{Cluster: 7, Time: at("1999-12-31T02:00:00Z"), Revision: 1}.Name()+".1"+".part")
 		write(t, left)
 		b := run(t, &fake{}, func(o *Options) {
-			o.Target = NewWriteDir(path)
+			o.Target = destination.NewWriteDir(path)
 			o.Ready = func(context.Context) error {
 				if _, err := os.Stat(left); err == nil {
-					return ErrNoRoom
+					return destination.ErrNoRoom
 				}
 				return nil
 			}
@@ -396,7 +397,7 @@ func TestClockJumps(t *testing.T) {
 func TestMissingDir(t *testing.T) {
 	simtime.Test(t, func(t *testing.T) {
 		above := filepath.Join(t.TempDir(), "mounted")
-		dir := NewWriteDir(filepath.Join(above, "backups"))
+		dir := destination.NewWriteDir(filepath.Join(above, "backups"))
 		b := run(t, &fake{}, func(o *Options) { o.Target = dir })
 		synctest.Sleep(time.Second)
 		if s := b.Stats(); s.Failures != 1 || !s.Failed {
@@ -456,7 +457,7 @@ func TestNotReady(t *testing.T) {
 		b := run(t, &fake{}, func(o *Options) {
 			o.Ready = func(context.Context) error {
 				if full.Load() {
-					return ErrNoRoom
+					return destination.ErrNoRoom
 				}
 				return nil
 			}

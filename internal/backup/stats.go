@@ -4,12 +4,14 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // Stats describes this server's backup attempts and the latest known backup.
 type Stats struct {
 	// Last is the latest good backup, made by this server or found in the target. Its Time is zero if there is none.
-	Last Backup
+	Last destination.Snapshot
 	// Took is how long the latest good backup took, or 0 if another process made it.
 	Took time.Duration
 	// Tried is the time of this server's last backup attempt, successful or not. It is zero before the first attempt.
@@ -28,7 +30,7 @@ type Stats struct {
 }
 
 // others counts the backups of other clusters.
-func (s *Stats) others(cluster uint64, all []Backup) {
+func (s *Stats) others(cluster uint64, all []destination.Snapshot) {
 	s.Others, s.OthersSize, s.Looked = 0, 0, true
 	for _, b := range all {
 		if b.Cluster != cluster {
@@ -38,13 +40,13 @@ func (s *Stats) others(cluster uint64, all []Backup) {
 	}
 }
 
-func (s *Stats) saw(b Backup) {
+func (s *Stats) saw(b destination.Snapshot) {
 	if b != s.Last {
 		s.Last, s.Took = b, 0
 	}
 }
 
-func (s *Stats) succeed(b Backup, now time.Time, took time.Duration) {
+func (s *Stats) succeed(b destination.Snapshot, now time.Time, took time.Duration) {
 	s.Last, s.Took, s.Tried, s.Failed = b, took, now, false
 	s.Successes++
 }

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -61,7 +62,7 @@ type trickling struct {
 	bytes int64
 }
 
-func (s trickling) Put(ctx context.Context, b Backup, r io.Reader) error {
+func (s trickling) Put(ctx context.Context, b destination.Snapshot, r io.Reader) error {
 	for {
 		n, err := io.CopyN(io.Discard, r, s.bytes)
 		if errors.Is(err, io.EOF) {
@@ -80,12 +81,12 @@ func (s trickling) Put(ctx context.Context, b Backup, r io.Reader) error {
 
 func zeros(n int64) io.Reader { return bytes.NewReader(make([]byte, n)) }
 
-// TestSlowTransfer checks that a transfer slower than minRate is aborted, and that a transfer at minRate succeeds.
+// TestSlowTransfer checks that a transfer slower than destination.MinRate is aborted, and that a transfer at destination.MinRate succeeds.
 func TestSlowTransfer(t *testing.T) {
 	for _, c := range []struct {
 		bytes     int64 // bytes that the target reads every ten seconds
 		successes uint64
-	}{{100, 0}, {10 * minRate, 1}} {
+	}{{100, 0}, {10 * destination.MinRate, 1}} {
 		simtime.Test(t, func(t *testing.T) {
 			const size = 64 << 20
 			b := run(t, &fake{}, func(o *Options) {
@@ -94,11 +95,11 @@ func TestSlowTransfer(t *testing.T) {
 					return &Snapshot{ReadCloser: io.NopCloser(zeros(size)), Size: size, Revision: 1}, nil
 				}
 			})
-			synctest.Sleep(time.Minute + size/minRate*time.Second)
+			synctest.Sleep(time.Minute + size/destination.MinRate*time.Second)
 			if s := b.Stats(); !s.Running && c.successes == 0 || s.Failures > 0 || s.Successes != c.successes {
 				t.Errorf("%d bytes in ten seconds: %+v", c.bytes, s)
 			}
-			synctest.Sleep(time.Minute + size/minRate*time.Second)
+			synctest.Sleep(time.Minute + size/destination.MinRate*time.Second)
 			if s := b.Stats(); s.Successes != c.successes || s.Failures != 1-c.successes || s.Failed != (c.successes == 0) {
 				t.Errorf("%d bytes in ten seconds: %+v", c.bytes, s)
 			}
@@ -113,10 +114,10 @@ func TestMakeWatched(t *testing.T) {
 		f := &fake{put: hangs}
 		m := &Maker{Target: f, Cluster: 7, Now: time.Now}
 		start := time.Now()
-		if _, err := m.MakeWatched(t.Context(), snapshotOf("content", 42), 0); !errors.Is(err, ErrStalled) {
+		if _, err := m.MakeWatched(t.Context(), snapshotOf("content", 42), 0); !errors.Is(err, destination.ErrStalled) {
 			t.Errorf("got error %v, want ErrStalled", err)
 		}
-		if took := time.Since(start); took < DefaultStall || took > DefaultStall+2*watchEvery {
+		if took := time.Since(start); took < destination.DefaultStall || took > destination.DefaultStall+2*destination.WatchEvery {
 			t.Errorf("the abort took %v, want about DefaultStall", took)
 		}
 		f.put = nil
@@ -137,7 +138,7 @@ func TestStopWhileHanging(t *testing.T) {
 		synctest.Sleep(time.Second)
 		start := time.Now()
 		b.stop()
-		if took := time.Since(start); took > grace {
+		if took := time.Since(start); took > destination.Grace {
 			t.Errorf("the stop took %v, want at most the grace period", took)
 		}
 		if s := b.Stats(); s.Failures > 0 {

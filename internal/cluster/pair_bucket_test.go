@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -38,8 +38,8 @@ func siteWithBucket(t *testing.T) (*nt.Site, *bucketWitness) {
 	l, server := bubble.Listen(t, "127.0.0.1:0"), &http.Server{Handler: b}
 	go server.Serve(l)
 	t.Cleanup(func() { server.Close() })
-	client, err := backup.OpenS3(backup.S3Options{
-		Bucket: "witness", Endpoint: "http://" + l.Addr().String(), Machine: bubble.Machine(t), Credentials: backup.StaticKeys("id", "secret", ""),
+	client, err := destination.OpenS3(destination.S3Options{
+		Bucket: "witness", Endpoint: "http://" + l.Addr().String(), Machine: bubble.Machine(t), Credentials: destination.StaticKeys("id", "secret", ""),
 	})
 	assert.OK(t, err)
 	return nt.NewSite(t, 2, "--witness="+nt.Bucket(t, client)), b

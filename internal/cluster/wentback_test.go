@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/keelson-io/keelson/drivers/datadir"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
@@ -94,7 +94,7 @@ func (s backedUp) awaitBackup() {
 	}
 	time.Sleep(time.Minute)
 	await.Until(s.t, "a snapshot", func() bool {
-		all, _ := backup.NewReadDir(s.place).List(s.t.Context())
+		all, _ := destination.NewReadDir(s.place).List(s.t.Context())
 		for _, b := range all {
 			if b.Revision == revision {
 				return true

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/machine"
 )
 
@@ -71,9 +70,9 @@ func FirstS3(all ...Destination) (Destination, bool) {
 }
 
 // S3Options returns the options of an S3 client for d, without the credentials.
-func (d Destination) S3Options() backup.S3Options {
+func (d Destination) S3Options() S3Options {
 	s := d.access.S3
-	return backup.S3Options{
+	return S3Options{
 		Bucket: d.bucket, Prefix: d.path, Endpoint: s.Endpoint, Region: s.Region, Addressing: s.Addressing, CAFile: s.CAFile,
 		SSE: s.SSE, SSEKMSKeyID: s.SSEKMSKeyID, Machine: d.access.Machine,
 	}

@@ -1,5 +1,9 @@
-// Package destination names the place where backups or a witness are kept: a directory, or a folder in a bucket.
-// A [Destination] is parsed, printed, inherited and opened here and nowhere else. The package must not know what is stored there.
+// Package destination names, reads and writes the place where backups or a witness are kept: a directory, or a folder in a bucket.
+// A [Destination] is parsed, printed, inherited and opened here and nowhere else. An open one is a [Target], which [Directory] and
+// [S3Client] implement.
+//
+// The package knows the names and marks of stored snapshots. It sees all other objects, such as those of a continuous backup, as named
+// bytes. It must not know what is inside a snapshot, when one is due, or which ones are kept: package backup decides that.
 //
 // The options name a destination by --backup-to or --witness, and the flags of S3. server/config/backup.go converts them.
 // All other code takes the value.
@@ -12,11 +16,17 @@
 //  2. A URL is not escaped, cleaned or folded to lower case. Only the slashes around the prefix mean nothing. So a printed
 //     destination names the folder that its client opens.
 //  3. The settings of S3, and with them its credentials file, stay with s3://. A directory or another scheme never gets them.
-//  4. Only the package that registers a scheme refers to its client. So a program that does not import that package links no client.
+//  4. Only the package that registers a scheme opens its client. So a program that does not import that package links no client.
+//  5. A snapshot gets its final name only when it is complete and durable. Even after kill -9, no incomplete file has such a name.
+//
+// # Files
+//
+// A [Snapshot] is named keelson-CLUSTERID-UTCTIME-REVISION.db, or .db.age if it is encrypted. Its lineage is in a small file beside it,
+// whose name contains ".at-". That file is never encrypted, and a restore does not need it. A [Mark] is an empty file beside it.
 //
 // # Concurrency
 //
-// A Destination never changes. Register is called only while the program is initialized.
+// A Destination never changes. Register is called only while the program is initialized. All Targets are safe for concurrent use.
 package destination
 
 import (

@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -86,8 +85,8 @@ func TestPrintedFolderIsTheOpenedOne(t *testing.T) {
 	for _, prefix := range []string{"", "/", "p", "/p/", "a//b", "./a", "a/../b"} {
 		d := S3("bucket", prefix).With(Access{S3: S3Settings{Endpoint: "http://127.0.0.1"}})
 		o := d.S3Options()
-		o.Credentials = backup.StaticKeys("id", "key", "")
-		client, err := backup.OpenS3(o) // it sends no request
+		o.Credentials = StaticKeys("id", "key", "")
+		client, err := OpenS3(o) // it sends no request
 		assert.OK(t, err)
 		assert.Equal(t, d.String(), client.String())
 		assert.Equal(t, d.File("x"), client.String()+"x")

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"io"
 	"strconv"
-
-	"github.com/keelson-io/keelson/internal/backup"
 )
 
 // SchemeS3 is the scheme of S3.
@@ -24,7 +22,7 @@ type Scheme struct {
 }
 
 // Opener returns the client for a folder in a bucket. It sends no request, because the server must start while the bucket is down.
-type Opener func(Destination) (backup.Target, error)
+type Opener func(Destination) (Target, error)
 
 var schemes = map[string]Scheme{}
 
@@ -47,31 +45,31 @@ func (d Destination) CheckClient() error {
 }
 
 // Open returns the storage of d. It creates no directory, and sends no request.
-func (d Destination) Open() (backup.Target, error) {
+func (d Destination) Open() (Target, error) {
 	if d.Dir() != "" {
-		return backup.NewReadDir(d.path), nil
+		return NewReadDir(d.path), nil
 	}
 	return d.OpenTarget()
 }
 
 // OpenTarget returns what a server writes its backups to. It does not access the place, which may hang or be unmounted. A directory is
 // created at its first use, and leaves room for the live data in storeDirs.
-func (d Destination) OpenTarget(storeDirs ...string) (backup.Target, error) {
+func (d Destination) OpenTarget(storeDirs ...string) (Target, error) {
 	switch err := d.CheckClient(); {
 	case err != nil:
 		return nil, err
 	case d.InBucket():
 		return schemes[d.scheme].Open(d)
 	case d.IsSet():
-		return backup.NewWriteDir(d.path).Beside(storeDirs...), nil
+		return NewWriteDir(d.path).Beside(storeDirs...), nil
 	}
 	return nil, errors.New("no destination is given")
 }
 
 // Create is OpenTarget for a command. It creates a directory now, and checks that it is writable.
-func (d Destination) Create() (backup.Target, error) {
+func (d Destination) Create() (Target, error) {
 	if d.Dir() != "" {
-		return backup.OpenDir(d.path)
+		return OpenDir(d.path)
 	}
 	return d.OpenTarget()
 }
@@ -89,7 +87,7 @@ func (d Destination) Fetch(ctx context.Context, tempDir string) (path string, cl
 	if err != nil {
 		return "", nil, err
 	}
-	return backup.Download(ctx, target, key, tempDir)
+	return Download(ctx, target, key, tempDir)
 }
 
 // ExportCredentials returns the keys that the client of d would use, as a file for --backup-s3-credentials-file. It returns nil if
@@ -97,7 +95,7 @@ func (d Destination) Fetch(ctx context.Context, tempDir string) (path string, cl
 func (d Destination) ExportCredentials(ctx context.Context) ([]byte, error) {
 	d.access.S3.CAFile = "" // that file may be a pipe
 	target, err := d.OpenTarget()
-	if errors.Is(err, backup.ErrNoCredentials) {
+	if errors.Is(err, ErrNoCredentials) {
 		return nil, nil
 	}
 	client, ok := target.(interface {
@@ -111,11 +109,11 @@ func (d Destination) ExportCredentials(ctx context.Context) ([]byte, error) {
 
 // Patiently returns a context whose reads outlast an outage of a bucket. They tell warn what they wait for.
 func Patiently(ctx context.Context, warn func(error)) context.Context {
-	return backup.WithWarnings(backup.WithPatience(ctx), warn)
+	return WithWarnings(WithPatience(ctx), warn)
 }
 
 // OpenPatiently is like Open, and each read from a bucket is made Patiently. The reads of keelson at have the contexts of its clients.
-func (d Destination) OpenPatiently(warn func(error)) (backup.Target, error) {
+func (d Destination) OpenPatiently(warn func(error)) (Target, error) {
 	storage, err := d.Open()
 	if err != nil || !d.InBucket() {
 		return storage, err
@@ -125,11 +123,11 @@ func (d Destination) OpenPatiently(warn func(error)) (backup.Target, error) {
 
 // patient is a bucket whose reads outlast an outage.
 type patient struct {
-	backup.Target
+	Target
 	warn func(error)
 }
 
-func (p *patient) List(ctx context.Context) ([]backup.Backup, error) {
+func (p *patient) List(ctx context.Context) ([]Snapshot, error) {
 	return p.Target.List(Patiently(ctx, p.warn))
 }
 
@@ -141,6 +139,6 @@ func (p *patient) ReadObject(ctx context.Context, name string, offset, length in
 	return p.Target.ReadObject(Patiently(ctx, p.warn), name, offset, length)
 }
 
-func (p *patient) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+func (p *patient) ScanObjects(ctx context.Context, prefix string, begin func() Visitor) error {
 	return p.Target.ScanObjects(Patiently(ctx, p.warn), prefix, begin)
 }

@@ -17,8 +17,8 @@ import (
 	"filippo.io/age"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/testing/slow"
@@ -197,7 +197,7 @@ func TestRecoverHidesNoLoss(t *testing.T) {
 	f.nameServer("keyless")
 	f.stop()
 	p.entries()
-	stores, snapshot := f.Listing().Stores, backup.Backup{Cluster: 1, Revision: 5, Time: time.Now()}
+	stores, snapshot := f.Listing().Stores, destination.Snapshot{Cluster: 1, Revision: 5, Time: time.Now()}
 	record := nt.Must[[]string](t)(filepath.Glob(p.path() + "/catalog/v1/damaged/0*"))[0]
 	if err := errors.Join(
 		os.RemoveAll(filepath.Join(p.path(), stores["dataless"].ID)),
@@ -359,9 +359,9 @@ func TestRecoverAdvisesNoFinalPurge(t *testing.T) {
 }
 
 // folderBucket lists only whole folders, as Amazon's directory buckets do.
-type folderBucket struct{ backup.Target }
+type folderBucket struct{ destination.Target }
 
-func (b folderBucket) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+func (b folderBucket) ScanObjects(ctx context.Context, prefix string, begin func() destination.Visitor) error {
 	if !strings.HasSuffix(prefix, "/") {
 		return errors.New("the prefix must end in a slash")
 	}

@@ -12,10 +12,10 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 )
@@ -208,7 +208,7 @@ func (r *backupRestore) warnIfPurged(ctx context.Context) {
 }
 
 // savedFates returns the stores that have had a name, by folder. The result is empty if the backup of the catalog cannot be listed.
-func savedFates(ctx context.Context, place backup.Target, name string) map[string]fate {
+func savedFates(ctx context.Context, place destination.Target, name string) map[string]fate {
 	history, _ := (&catalog.Backup{Place: place}).History(ctx, name)
 	fates := map[string]fate{}
 	for id, present := range history.Stores {
@@ -225,10 +225,10 @@ func savedFates(ctx context.Context, place backup.Target, name string) map[strin
 }
 
 // foldersOf returns the folders of all stores that have had an entry's name. The result is only a hint, so it may be incomplete.
-func foldersOf(ctx context.Context, place backup.Target, e *catalog.Entry) map[string]fate {
+func foldersOf(ctx context.Context, place destination.Target, e *catalog.Entry) map[string]fate {
 	fates := savedFates(ctx, place, e.Name)
 	// Earlier releases saved no entries. A directory bucket refuses this prefix, and a listing of all stores would take too long.
-	_ = backup.ListObjects(ctx, place, e.ID[:strings.LastIndex(e.ID, "_")+1], func(name string, _ int64) {
+	_ = destination.ListObjects(ctx, place, e.ID[:strings.LastIndex(e.ID, "_")+1], func(name string, _ int64) {
 		folder, _, ok := strings.Cut(name, "/")
 		if _, saved := fates[folder]; ok && !saved {
 			fates[folder] = fateUnknown

@@ -45,7 +45,7 @@
 //	the log                 barriers: see package mvcc
 //	a restored member       the file member/lineage-v1: see Pending
 //	a snapshot              the bucket keelsonLineage, which etcd ignores
-//	beside a snapshot       a file whose name has the point, and whose content is the list: see backup.ReadLineage
+//	beside a snapshot       a file whose name has the point, and whose content is the list: see destination.ReadLineage
 //	a continuous backup     notes: see archive.LineageAt
 //	the peer port           peerspb.State and peerspb.Side
 //

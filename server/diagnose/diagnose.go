@@ -27,7 +27,6 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/remedy"
 )
@@ -139,7 +138,7 @@ func Place(name string, err error) (plan remedy.Plan) {
 
 func bucket(name string, err error) remedy.Plan {
 	switch refusal, _ := errors.AsType[minio.ErrorResponse](err); {
-	case errors.Is(err, backup.ErrNoCredentials), refusal.Code == "InvalidAccessKeyId", refusal.Code == "SignatureDoesNotMatch",
+	case errors.Is(err, destination.ErrNoCredentials), refusal.Code == "InvalidAccessKeyId", refusal.Code == "SignatureDoesNotMatch",
 		refusal.Code == "ExpiredToken", refusal.Code == "InvalidToken":
 		return remedy.Do(remedy.Correct("the credentials for " + name).Noting("new variables take effect only after a restart of the server"))
 	case refusal.Code == "RequestTimeTooSkewed":
@@ -153,7 +152,7 @@ func bucket(name string, err error) remedy.Plan {
 	case errors.As(err, new(*tls.CertificateVerificationError)):
 		return remedy.Do(remedy.Renew("the certificate", "one that this machine trusts").On(s3Server)).
 			OrIf("that certificate is right", remedy.Correct("the CAs that the server trusts for "+name), remedy.Restart())
-	case errors.Is(err, backup.ErrStalled):
+	case errors.Is(err, destination.ErrStalled):
 		err = context.DeadlineExceeded
 	}
 	_, plan := connection(s3Server, err)
@@ -164,7 +163,7 @@ const s3Server = "the S3 server"
 
 func directory(dir string, err error) remedy.Plan {
 	switch {
-	case errors.Is(err, backup.ErrNoRoom), errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+	case errors.Is(err, destination.ErrNoRoom), errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return remedy.Do(remedy.FreeSpace(dir))
 	case errors.Is(err, syscall.EROFS):
 		return remedy.Do(remedy.Remount(dir).Noting("it is read-only now. A file server must also export it for writing"))
@@ -172,13 +171,13 @@ func directory(dir string, err error) remedy.Plan {
 		return remedy.Do(remedy.Remount(dir).Noting("the present mount has lost its file server"))
 	case errors.Is(err, syscall.EIO):
 		return remedy.Do(remedy.RepairDisk(dir).Noting("the kernel's log has the details"))
-	case errors.Is(err, backup.ErrStalled), errors.Is(err, context.DeadlineExceeded), errors.Is(err, syscall.EHOSTDOWN):
+	case errors.Is(err, destination.ErrStalled), errors.Is(err, context.DeadlineExceeded), errors.Is(err, syscall.EHOSTDOWN):
 		server := "the file server of " + dir
 		return remedy.If("it is on a share", remedy.StartOther(server).Noting("a firewall on the way to it has the same effect")).
 			OrIf("it is on a local disk", remedy.RepairDisk(dir))
 	case errors.Is(err, fs.ErrPermission):
 		return unlessStuck(func() remedy.Plan { return refused(dir, err, os.Geteuid()) })
-	case errors.Is(err, backup.ErrNoDirectory), errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, fs.ErrExist):
+	case errors.Is(err, destination.ErrNoDirectory), errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, fs.ErrExist):
 		return unlessStuck(func() remedy.Plan { return missing(dir) })
 	}
 	return nil

@@ -14,7 +14,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/operator"
@@ -34,8 +34,8 @@ func TestPlace(t *testing.T) {
 		{dir, syscall.EIO, "Repair the disk"},
 		{dir, context.DeadlineExceeded, "start the file server"},
 		{dir, fs.ErrNotExist, "writable again"}, // only a file is missing
-		{dir + "/gone", backup.ErrNoDirectory, "is not mounted"},
-		{bucket, backup.ErrNoCredentials, "credentials"},
+		{dir + "/gone", destination.ErrNoDirectory, "is not mounted"},
+		{bucket, destination.ErrNoCredentials, "credentials"},
 		{bucket, minio.ErrorResponse{StatusCode: 403, Code: "SignatureDoesNotMatch"}, "credentials"},
 		{bucket, minio.ErrorResponse{StatusCode: 403, Code: "RequestTimeTooSkewed"}, "Set the clock"},
 		{bucket, minio.ErrorResponse{StatusCode: 403, Code: "AccessDenied"}, "policy"},

@@ -22,8 +22,8 @@ func TestDestinationIsAValue(t *testing.T) {
 		// edges are files and folders.
 		edges []string
 	}{
-		{regexp.MustCompile(`"s3(://|:)?"|\bbackup\.Scheme\b`), "builds or splits a URL", nil},
-		{regexp.MustCompile(`\bbackup\.(OpenS3|OpenDir|NewReadDir|NewWriteDir)\b`), "opens a destination", []string{
+		{regexp.MustCompile(`"s3(://|:)?"`), "builds or splits a URL", nil},
+		{regexp.MustCompile(`\bdestination\.(OpenS3|OpenDir|NewReadDir|NewWriteDir)\b`), "opens a destination", []string{
 			"internal/cluster/witness/place.go",  // a directory of a witness has methods of its own
 			"internal/backup/audit/scheduled.go", // reads the Runner's directory without writing to it
 		}},
@@ -36,7 +36,7 @@ func TestDestinationIsAValue(t *testing.T) {
 		eachFile(t, func(file, text string) {
 			isEdge := slices.Contains(rule.edges, file) || slices.Contains(rule.edges, path.Dir(file))
 			isProduct := !strings.HasPrefix(file, "test/") && !strings.HasSuffix(file, "_test.go")
-			isOwner := path.Dir(file) == "internal/backup" || strings.Contains(file, "/destination/")
+			isOwner := strings.Contains(file, "/destination/")
 			if found := rule.pattern.FindString(text); found != "" && isProduct && !isOwner && !isEdge {
 				t.Errorf("%s %s with %s: use a destination.Destination", file, rule.does, found)
 			}
@@ -59,7 +59,7 @@ func main() { embed.Start(context.Background(), embed.Config{}); app.New().Run(n
 		if err != nil {
 			t.Fatalf("go build: %v. The output ends with:\n%s", err, out[max(0, len(out)-2000):])
 		}
-		for _, symbol := range []string{"backup.(*S3).send", "minio-go/v7.(*Client).executeMethod", "github.com/aws/"} {
+		for _, symbol := range []string{"destination.(*S3Client).send", "minio-go/v7.(*Client).executeMethod", "github.com/aws/"} {
 			if got := strings.Contains(string(out), symbol); got != want {
 				t.Errorf("with the import %q, %s is linked: %v", more, symbol, got)
 			}

@@ -12,7 +12,7 @@ func TestFilesGetTheirOwner(t *testing.T) {
 	direct := regexp.MustCompile(`\bos\.(Mkdir\(|MkdirAll\(|WriteFile\(|Create\(|(Create|Mkdir)Temp\([^"]|OpenFile\(.*O_CREATE)|\b(os|syscall|unix)\.[FL]?[cC]hown`)
 	excused := map[string]string{
 		"internal/base/disk/scratch.go":          "temporary directories of the process itself",
-		"internal/backup/target.go":              "a temporary file",
+		"internal/destination/target.go":         "a temporary file",
 		"internal/base/disk/mkdir.go":            "MkdirAll only reports a path that is no directory",
 		"internal/backup/source/state.go":        "a temporary directory",
 		"internal/backup/source/snapshotfile.go": "a temporary file",

@@ -8,7 +8,7 @@ import (
 
 // The code that handles backups asks package standing whether a store lacks their writes. It does not read the lineage's verdicts itself.
 func TestOnePlaceJudgesBackups(t *testing.T) {
-	handlesBackups := regexp.MustCompile(`(?m)^package (backup|archive)$|internal/backup"|/archive"`)
+	handlesBackups := regexp.MustCompile(`(?m)^package (backup|archive|destination)$|internal/(backup|destination)"|/archive"`)
 	judges := regexp.MustCompile(`lineage\.(Guess\w+|Compare|Has|Waived|Lacks|Foreign|Unknown|Forgotten)\b|\.Judge\(.*\)\.(Lost|Settled)\(\)`)
 	seen := 0
 	eachFile(t, func(file, text string) {

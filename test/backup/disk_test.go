@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/launch"
 )
@@ -56,7 +56,7 @@ func TestFullDisk(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	p := place{target: backup.NewReadDir(dir), flags: []string{"--backup-to=" + dir}}
+	p := place{target: destination.NewReadDir(dir), flags: []string{"--backup-to=" + dir}}
 	n := start(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s", "--backup-keep=1")})
 	await.Until(t, "a backup", func() bool { return n.metric(t, made) >= 1 })
 	stop := load(t, n)

@@ -14,7 +14,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/launch"
 	"github.com/keelson-io/keelson/test/kit/s3"
@@ -263,7 +263,7 @@ func TestS3Down(t *testing.T) {
 // TestDirectoryMissing checks that a server runs without its backup directory, reports the failures, and later resumes backups.
 func TestDirectoryMissing(t *testing.T) {
 	above := filepath.Join(t.TempDir(), "mounted")
-	p := place{target: backup.NewReadDir(filepath.Join(above, "backups")), flags: []string{"--backup-to=" + filepath.Join(above, "backups")}}
+	p := place{target: destination.NewReadDir(filepath.Join(above, "backups")), flags: []string{"--backup-to=" + filepath.Join(above, "backups")}}
 	n := startWithData(t, launch.Options{Flags: append(p.flags, "--backup-schedule=@every 1s")})
 	await.Until(t, "a failed backup", func() bool { return n.metric(t, failed) >= 1 })
 	if err := os.Mkdir(above, 0o700); err != nil {

@@ -19,9 +19,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -32,11 +32,11 @@ import (
 
 // place is a backup target, with the flags and environment variables that select it.
 type place struct {
-	target  backup.Target
+	target  destination.Target
 	flags   []string
 	store   []string // the subset of flags that locates the S3 server
 	environ []string
-	options backup.S3Options
+	options destination.S3Options
 	server  *s3.Server  // nil for a directory
 	staller *s3.Staller // set by stallingBucket
 }
@@ -48,7 +48,7 @@ func (p place) readFlags() []string {
 
 func directory(t *testing.T) place {
 	dir := filepath.Join(t.TempDir(), "backups")
-	return place{target: backup.NewReadDir(dir), flags: []string{"--backup-to=" + dir}}
+	return place{target: destination.NewReadDir(dir), flags: []string{"--backup-to=" + dir}}
 }
 
 func bucket(t *testing.T) place {
@@ -78,7 +78,7 @@ func securedBucket(t *testing.T) place {
 	p.store = append(p.store, "--backup-s3-trusted-ca-file="+p.options.CAFile)
 	p.flags = append(p.flags, "--backup-s3-trusted-ca-file="+p.options.CAFile)
 	var err error
-	if p.target, err = backup.OpenS3(p.options); err != nil {
+	if p.target, err = destination.OpenS3(p.options); err != nil {
 		t.Fatal(err)
 	}
 	return p
@@ -98,8 +98,8 @@ func bucketOf(t *testing.T, so s3.Options) place {
 	if err := server.MakeBucket(t.Context(), "backups"); err != nil {
 		t.Fatal(err)
 	}
-	o := backup.S3Options{Bucket: "backups", Prefix: "some/folder", Endpoint: server.URL(), Credentials: backup.StaticKeys(s3.AccessKey, s3.SecretKey, "")}
-	target, err := backup.OpenS3(o)
+	o := destination.S3Options{Bucket: "backups", Prefix: "some/folder", Endpoint: server.URL(), Credentials: destination.StaticKeys(s3.AccessKey, s3.SecretKey, "")}
+	target, err := destination.OpenS3(o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -184,18 +184,18 @@ func catchBackup(t *testing.T, n node) {
 }
 
 // validBackups returns all backups, and fails the test if one is damaged.
-func (p place) validBackups(t *testing.T) []backup.Backup {
+func (p place) validBackups(t *testing.T) []destination.Snapshot {
 	t.Helper()
 	all, err := p.target.List(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	backup.Sort(all)
+	destination.SortSnapshots(all)
 	for _, b := range all {
-		path, cleanup, err := backup.Download(t.Context(), p.target, b.Name(), "")
+		path, cleanup, err := destination.Download(t.Context(), p.target, b.Name(), "")
 		if err != nil {
 			now, listErr := p.target.List(t.Context())
-			if listErr != nil || slices.ContainsFunc(now, func(o backup.Backup) bool { return o.Name() == b.Name() }) {
+			if listErr != nil || slices.ContainsFunc(now, func(o destination.Snapshot) bool { return o.Name() == b.Name() }) {
 				t.Fatal(errors.Join(err, listErr))
 			}
 			return p.validBackups(t) // a removal can arrive after its server was killed
@@ -216,9 +216,9 @@ func (p place) validBackups(t *testing.T) []backup.Backup {
 	return all
 }
 
-func (p place) fetch(t *testing.T, b backup.Backup) (string, func()) {
+func (p place) fetch(t *testing.T, b destination.Snapshot) (string, func()) {
 	t.Helper()
-	path, cleanup, err := backup.Download(t.Context(), p.target, b.Name(), "")
+	path, cleanup, err := destination.Download(t.Context(), p.target, b.Name(), "")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -252,7 +252,7 @@ func load(t *testing.T, n node) (stop func()) {
 }
 
 // checkRestore restores a backup, starts a server on it, and compares that server with the original one.
-func (p place) checkRestore(t *testing.T, of node, b backup.Backup) {
+func (p place) checkRestore(t *testing.T, of node, b destination.Snapshot) {
 	t.Helper()
 	path, cleanup := p.fetch(t, b)
 	defer cleanup()

@@ -12,9 +12,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/sim/load"
 	"github.com/keelson-io/keelson/test/sim/moments"
 )
@@ -142,7 +142,7 @@ var lostSnapshots = regexp.MustCompile(`so (?:the snapshot of revision (\d+)|sna
 func (w *world) namesMovedSnapshots(text string) bool {
 	moved := []string{""}
 	for name := range w.movedAway.Range {
-		b, _ := backup.Parse(name.(string))
+		b, _ := destination.ParseSnapshotName(name.(string))
 		moved = append(moved, fmt.Sprint(b.Revision))
 	}
 	m := lostSnapshots.FindStringSubmatch(text)

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // The product keeps three kinds of files in directories. This file gives them one interface, for checks_directories.go.
@@ -36,8 +36,8 @@ type remover interface {
 const filesPerDirectory = 6
 
 var directoryKinds = map[string]func(path string) directory{
-	"snapshots": func(path string) directory { return snapshotDirectory{backup.NewWriteDir(path)} },
-	"objects":   func(path string) directory { return objectDirectory{backup.NewWriteDir(path)} },
+	"snapshots": func(path string) directory { return snapshotDirectory{destination.NewWriteDir(path)} },
+	"objects":   func(path string) directory { return objectDirectory{destination.NewWriteDir(path)} },
 	"witness":   func(path string) directory { return witnessDirectory{witness.NewDir(path)} },
 }
 
@@ -55,13 +55,13 @@ func numbered(sizes map[string]int64, nameOf func(file int) string) map[int]int6
 	return found
 }
 
-type snapshotDirectory struct{ *backup.Dir }
+type snapshotDirectory struct{ *destination.Directory }
 
 // Sweep is called for one cluster, so all snapshots are of that one.
 const snapshotCluster = 7
 
-func snapshotOf(file int) backup.Backup {
-	return backup.Backup{Cluster: snapshotCluster, Time: time.Unix(1e9, 0), Revision: int64(file) + 1}
+func snapshotOf(file int) destination.Snapshot {
+	return destination.Snapshot{Cluster: snapshotCluster, Time: time.Unix(1e9, 0), Revision: int64(file) + 1}
 }
 
 func snapshotName(file int) string { return snapshotOf(file).Name() }
@@ -105,7 +105,7 @@ func (d snapshotDirectory) sweep(ctx context.Context) error {
 	return d.Sweep(ctx, snapshotCluster)
 }
 
-type objectDirectory struct{ *backup.Dir }
+type objectDirectory struct{ *destination.Directory }
 
 func objectName(file int) string { return fmt.Sprintf("store/%d/%d/object-%d", file/4, file/2, file) }
 
@@ -126,7 +126,7 @@ func (d objectDirectory) get(ctx context.Context, file int) ([]byte, error) {
 
 func (d objectDirectory) list(ctx context.Context) (map[int]int64, error) {
 	sizes := map[string]int64{}
-	err := backup.ListObjects(ctx, d, "store/", func(name string, size int64) { sizes[name] = size })
+	err := destination.ListObjects(ctx, d, "store/", func(name string, size int64) { sizes[name] = size })
 	return numbered(sizes, objectName), err
 }
 

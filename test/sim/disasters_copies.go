@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 )
 
@@ -233,7 +233,7 @@ func (c *copies) goBack() (current map[*node]string, quiet bool) {
 
 func (c *copies) listBackups() {
 	for _, name := range c.placeNames() {
-		if b, ok := backup.Parse(path.Base(name)); ok && !slices.Contains(c.oldNames, name) {
+		if b, ok := destination.ParseSnapshotName(path.Base(name)); ok && !slices.Contains(c.oldNames, name) {
 			c.shown.snapshot = max(c.shown.snapshot, b.Revision)
 		}
 	}

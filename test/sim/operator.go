@@ -12,8 +12,8 @@ import (
 
 	"github.com/keelson-io/keelson/cmd/cli"
 	"github.com/keelson-io/keelson/cmd/cli/command"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 )
@@ -196,7 +196,7 @@ func (w *world) mayTake(s remedy.Step) bool {
 		accepts := len(s.Words) > 2 && s.Words[2] == "accept" && (changesMembers || s.Words[1] == "backup")
 		return accepts || s.Connects && s.Words[0] == "keelson" && !changesMembers
 	case remedy.ActionMoveAway: // with true clocks and no disaster, such a step would hide a false alarm
-		_, isSnapshot := backup.Parse(s.Target)
+		_, isSnapshot := destination.ParseSnapshotName(s.Target)
 		return isSnapshot && (w.inDisaster.Load() || !w.plan.trueClocks())
 	}
 	return false

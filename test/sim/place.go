@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/sim/simbucket"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 	"github.com/keelson-io/keelson/test/sim/simshare"
@@ -51,7 +51,7 @@ func (w *world) place() string {
 }
 
 // objects returns a view of a folder of the place, without faults.
-func (w *world) objects(folder string) backup.Target {
+func (w *world) objects(folder string) destination.Target {
 	if w.plan.share {
 		return w.share.Objects(folder)
 	}
@@ -60,7 +60,7 @@ func (w *world) objects(folder string) backup.Target {
 
 // placeNames returns the names of all objects, in order.
 func (w *world) placeNames() (names []string) {
-	w.must(backup.ListObjects(context.Background(), w.objects(""), "", func(name string, _ int64) {
+	w.must(destination.ListObjects(context.Background(), w.objects(""), "", func(name string, _ int64) {
 		names = append(names, strings.TrimSuffix(name, "/record")) // without hard links a record of the witness is a folder
 	}))
 	return names

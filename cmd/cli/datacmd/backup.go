@@ -22,6 +22,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
@@ -119,13 +120,13 @@ func (c *backupCommand) Run(ctx context.Context, p *command.Program, _ []string)
 	if err != nil {
 		return fmt.Errorf("%s: %w", target, err)
 	}
-	if err := printSnapshots(p, target, made.Backup); err != nil {
+	if err := printSnapshots(p, target, made.Snapshot); err != nil {
 		return err
 	}
 	return c.reportKept(p.Stderr, made, buried)
 }
 
-func (c *backupCommand) maker(target backup.Target, cluster uint64) *backup.Maker {
+func (c *backupCommand) maker(target destination.Target, cluster uint64) *backup.Maker {
 	return &backup.Maker{
 		Target: target, Cluster: cluster, Now: c.place.Server.Machine.Now, Recipients: c.place.Server.BackupRecipients,
 		Keep: backup.Keep{Count: c.place.Server.BackupKeep, For: c.place.Server.BackupKeepFor},
@@ -133,7 +134,7 @@ func (c *backupCommand) maker(target backup.Target, cluster uint64) *backup.Make
 }
 
 // preview takes no snapshot, and only lists the place.
-func (c *backupCommand) preview(ctx context.Context, p *command.Program, place backup.Target) error {
+func (c *backupCommand) preview(ctx context.Context, p *command.Program, place destination.Target) error {
 	conn, status, err := c.client.Connect(ctx)
 	if err != nil {
 		return err
@@ -165,7 +166,7 @@ func (c *backupCommand) preview(ctx context.Context, p *command.Program, place b
 }
 
 // listBefore returns the cluster's snapshots before the new one is taken. It refuses to end their encryption by mistake.
-func (c *backupCommand) listBefore(ctx context.Context, p *command.Program, target backup.Target, cluster uint64) ([]backup.Backup, error) {
+func (c *backupCommand) listBefore(ctx context.Context, p *command.Program, target destination.Target, cluster uint64) ([]destination.Snapshot, error) {
 	all, err := target.List(ctx)
 	undecided := len(c.place.Server.BackupRecipients) == 0 && !c.place.Server.BackupUnencrypted
 	encrypted := backup.LastEncrypted(all, cluster)
@@ -184,11 +185,11 @@ func (c *backupCommand) listBefore(ctx context.Context, p *command.Program, targ
 	if undecided && encrypted {
 		return nil, fmt.Errorf("%w. Give that flag, or --backup-unencrypted", backup.ErrUnencrypted)
 	}
-	return slices.DeleteFunc(all, func(b backup.Backup) bool { return b.Cluster != cluster }), nil
+	return slices.DeleteFunc(all, func(b destination.Snapshot) bool { return b.Cluster != cluster }), nil
 }
 
 // markBuried marks the earlier snapshots with writes that the store lacks. It returns an error with the remedy if any snapshot is buried.
-func (c *backupCommand) markBuried(ctx context.Context, target backup.Target, before []backup.Backup, store backup.State) (err error) {
+func (c *backupCommand) markBuried(ctx context.Context, target destination.Target, before []destination.Snapshot, store backup.State) (err error) {
 	switch {
 	case c.lostQuorum: // a member without a majority may merely lag
 	case c.dryRun:

@@ -8,12 +8,12 @@ import (
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
 	"github.com/keelson-io/keelson/cmd/cli/resolve"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // BackupAccept is "keelson backup accept".
@@ -104,7 +104,7 @@ func (c *backupAcceptCommand) Run(ctx context.Context, p *command.Program, _ []s
 	return p.Result(j, "Accepted the loss of "+count+". Each can be restored until it expires.")
 }
 
-func (c *backupAcceptCommand) acceptTimeline(ctx context.Context, p *command.Program, place backup.Target) error {
+func (c *backupAcceptCommand) acceptTimeline(ctx context.Context, p *command.Program, place destination.Target) error {
 	listed, err := archive.List(ctx, place)
 	if err != nil {
 		return err
@@ -141,7 +141,7 @@ func (c *backupAcceptCommand) acceptTimeline(ctx context.Context, p *command.Pro
 	return p.Result(j, text)
 }
 
-func (c *backupAcceptCommand) acceptLost(ctx context.Context, p *command.Program, place backup.Target) error {
+func (c *backupAcceptCommand) acceptLost(ctx context.Context, p *command.Program, place destination.Target) error {
 	id, err := audit.ParseLossID(c.lost)
 	if err != nil {
 		return command.UsageError("%v", err)
@@ -160,7 +160,7 @@ func (c *backupAcceptCommand) acceptLost(ctx context.Context, p *command.Program
 	return p.Result(j, "Accepted the loss "+id.String()+". keelson status shows how far back the backup reaches now.")
 }
 
-func (c *backupAcceptCommand) retireStore(ctx context.Context, p *command.Program, place backup.Target) error {
+func (c *backupAcceptCommand) retireStore(ctx context.Context, p *command.Program, place destination.Target) error {
 	if c.source.Store == "" || !p.Flags.Given("backup-store") { // --local and the variable name the store that runs
 		return command.UsageError("--retire needs --backup-store: keelson backup list shows the IDs")
 	}

@@ -13,10 +13,10 @@ import (
 	"github.com/keelson-io/keelson/cmd/cli/command"
 	"github.com/keelson-io/keelson/cmd/cli/display"
 	"github.com/keelson-io/keelson/cmd/cli/resolve"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/human"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/host/catalog"
 )
 
@@ -51,10 +51,10 @@ func (c *backupListCommand) Run(ctx context.Context, p *command.Program, _ []str
 		return err
 	}
 	all, unlisted := place.List(ctx)
-	if unlisted != nil && !errors.Is(unlisted, backup.ErrForbidden) {
+	if unlisted != nil && !errors.Is(unlisted, destination.ErrForbidden) {
 		return unlisted
 	}
-	backup.Sort(all)
+	destination.SortSnapshots(all)
 	hosted, unknown := listHosted(ctx, place) // the credentials of a single store may not reach that folder
 	if err := printHosted(p, hosted); err != nil {
 		return err
@@ -90,7 +90,7 @@ func (c *backupListCommand) Run(ctx context.Context, p *command.Program, _ []str
 }
 
 // writeBackupTable writes a row for each span and each snapshot. The size of a timeline stands in its first row.
-func writeBackupTable(w io.Writer, catalog *archive.Catalog, snapshots []backup.Backup) error {
+func writeBackupTable(w io.Writer, catalog *archive.Catalog, snapshots []destination.Snapshot) error {
 	table := display.NewTable(w, "KIND", "STORE", "NAME", "FROM", "TO", "SIZE", "STATE")
 	for _, s := range catalog.Stores {
 		buried := s.Buried(source.NewestWhole(s))
@@ -115,7 +115,7 @@ func writeBackupTable(w io.Writer, catalog *archive.Catalog, snapshots []backup.
 	}
 	for _, b := range snapshots {
 		state := "-"
-		if b.Mark == backup.Buried {
+		if b.Mark == destination.Buried {
 			state = "buried"
 		}
 		fmt.Fprintf(table, "snapshot\t-\t%s\t-\t%s\t%s\t%s\n", b.Name(), source.Point{Revision: b.Revision, Time: b.Time}, display.Bytes(b.Size), state)
@@ -132,18 +132,18 @@ type backupJSON struct {
 	Buried   bool      `json:"buried,omitempty"`
 }
 
-func printSnapshots(p *command.Program, target backup.Target, all ...backup.Backup) error {
+func printSnapshots(p *command.Program, target destination.Target, all ...destination.Snapshot) error {
 	if p.WantsJSON() {
 		out := p.Printer()
 		for _, b := range all {
-			out.Print(backupJSON{target.String() + b.Name(), fmt.Sprintf("%x", b.Cluster), b.Time, b.Revision, b.Size, b.Mark == backup.Buried})
+			out.Print(backupJSON{target.String() + b.Name(), fmt.Sprintf("%x", b.Cluster), b.Time, b.Revision, b.Size, b.Mark == destination.Buried})
 		}
 		return out.Err
 	}
 	table := tabwriter.NewWriter(p.Stdout, 0, 0, 2, ' ', 0)
 	for _, b := range all {
 		when := b.Time.Local().Format(time.DateTime + " MST")
-		if b.Mark == backup.Buried {
+		if b.Mark == destination.Buried {
 			when += ", buried"
 		}
 		if _, err := fmt.Fprintf(table, "%s\trevision %d\t%d bytes\tof %s\n", target.String()+b.Name(), b.Revision, b.Size, when); err != nil {
@@ -268,7 +268,7 @@ type hostedJSON struct {
 }
 
 // listHosted returns the stores by name. Of those with one name, the oldest comes first.
-func listHosted(ctx context.Context, place backup.Target) (stores []hostedJSON, _ error) {
+func listHosted(ctx context.Context, place destination.Target) (stores []hostedJSON, _ error) {
 	histories, err := (&catalog.Backup{Place: place}).List(ctx)
 	for _, name := range slices.Sorted(maps.Keys(histories)) {
 		for id, present := range histories[name].Stores {

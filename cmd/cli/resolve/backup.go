@@ -11,7 +11,6 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/human"
@@ -133,7 +132,7 @@ func (s *DestinationFlags) warnWithoutBucket() {
 }
 
 // Open returns the place that the flags name. It creates no directory.
-func (s *DestinationFlags) Open() (backup.Target, error) {
+func (s *DestinationFlags) Open() (destination.Target, error) {
 	if err := s.borrowPlace(); err != nil {
 		return nil, err
 	}
@@ -154,9 +153,9 @@ func (s *DestinationFlags) Open() (backup.Target, error) {
 const orLocal = "On the machine of a running server, --local finds its backup"
 
 // Target returns the place for a new backup. Call Open first.
-func (s *DestinationFlags) Target() (backup.Target, error) {
+func (s *DestinationFlags) Target() (destination.Target, error) {
 	target, err := s.Server.BackupDestination().With(s.opening()).Create()
-	if dir, ok := target.(*backup.Dir); ok && err == nil && s.borrowed.writesDir {
+	if dir, ok := target.(*destination.Directory); ok && err == nil && s.borrowed.writesDir {
 		dir.GiveFilesTo(s.borrowed.server.process.uid)
 	}
 	return target, err

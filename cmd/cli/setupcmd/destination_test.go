@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -18,7 +18,7 @@ import (
 func newBucket(t *testing.T) string {
 	url := "mem://" + t.Name() + "/"
 	t.Cleanup(func() {
-		assert.OK(t, backup.ListObjects(t.Context(), memFolder(url), "", func(name string, _ int64) { memObjects.Delete(url + name) }))
+		assert.OK(t, destination.ListObjects(t.Context(), memFolder(url), "", func(name string, _ int64) { memObjects.Delete(url + name) }))
 	})
 	return url + "prod"
 }
@@ -54,10 +54,10 @@ func TestNewSchemeKeepsSnapshots(t *testing.T) {
 	m.serve()
 	m.client("put", "greeting", "hello")
 
-	var snapshot backup.Backup
+	var snapshot destination.Snapshot
 	await.Success(t, "a snapshot with the greeting and its lineage", func(ctx context.Context) error {
 		all, err := memFolder(url + "/").List(ctx)
-		i := slices.IndexFunc(all, func(b backup.Backup) bool { return b.Revision > 1 && b.Point.Known })
+		i := slices.IndexFunc(all, func(b destination.Snapshot) bool { return b.Revision > 1 && b.Point.Known })
 		if i < 0 {
 			return errors.Join(err, errors.New("there is none yet"))
 		}

@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
@@ -19,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/migrate"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
@@ -132,7 +132,7 @@ func (c *initCommand) checkEmptyStart(ctx context.Context) error {
 // checkOldBackup is for a place that holds a backup. The server would restore it, which only --ca asks for.
 func (c *initCommand) checkOldBackup(ctx context.Context) error {
 	p := c.backupPlace()
-	err := c.listBackups(ctx, func(ctx context.Context, _ backup.Target, catalog *archive.Catalog) error {
+	err := c.listBackups(ctx, func(ctx context.Context, _ destination.Target, catalog *archive.Catalog) error {
 		for _, store := range catalog.Stores {
 			mark, err := store.ReadMark(ctx)
 			if err = cmp.Or(err, restore.CheckSilent(ctx, store, mark, c.p.Machine)); err != nil {
@@ -177,7 +177,7 @@ func (c *initCommand) checkCA(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, placeTime)
 	defer cancel()
-	read := func(place backup.Target) error {
+	read := func(place destination.Target) error {
 		found, err := pki.ReadExcerpts(ctx, place)
 		c.founder.Excerpts = append(c.founder.Excerpts, found...)
 		return err
@@ -201,7 +201,7 @@ func (c *initCommand) checkCA(ctx context.Context) error {
 }
 
 // openSourcePlace calls fn with the backup destination that --from is, or lies in. It does nothing for any other source.
-func (c *initCommand) openSourcePlace(fn func(backup.Target) error) error {
+func (c *initCommand) openSourcePlace(fn func(destination.Target) error) error {
 	if c.source.from == "" {
 		return nil
 	}

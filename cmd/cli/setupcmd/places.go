@@ -13,7 +13,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/restore"
@@ -184,7 +183,7 @@ func mayCreateIn(dir string, probe func(dir string) error) error {
 }
 
 // openAsService calls fn with a place, as the service would open it.
-func (s *setup) openAsService(p place, fn func(backup.Target) error) error {
+func (s *setup) openAsService(p place, fn func(destination.Target) error) error {
 	return s.service.act(func() error {
 		opened, err := s.asService(p).Open()
 		if err != nil {
@@ -203,9 +202,9 @@ func (s *setup) checkBucket(ctx context.Context, p place) error {
 			s.p.Warn(name, "the service lacks this variable, so it may fail to reach "+p.at.String()+". Set the variable with: systemctl edit keelson")
 		}
 	}
-	return s.openAsService(p, func(bucket backup.Target) error {
+	return s.openAsService(p, func(bucket destination.Target) error {
 		probe := "keelson-probe-" + rand.Text()
-		if err := backup.ListObjects(ctx, bucket, probe, func(string, int64) {}); err != nil {
+		if err := destination.ListObjects(ctx, bucket, probe, func(string, int64) {}); err != nil {
 			return err
 		}
 		switch {
@@ -230,14 +229,14 @@ func (s *setup) checkBucket(ctx context.Context, p place) error {
 }
 
 // listBackups calls fn with the catalog of the place for backups, unless there is no such place.
-func (s *setup) listBackups(ctx context.Context, fn func(context.Context, backup.Target, *archive.Catalog) error) error {
+func (s *setup) listBackups(ctx context.Context, fn func(context.Context, destination.Target, *archive.Catalog) error) error {
 	p := s.backupPlace()
 	if p.isMissing() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, placeTime)
 	defer cancel()
-	err := s.openAsService(p, func(opened backup.Target) error {
+	err := s.openAsService(p, func(opened destination.Target) error {
 		catalog, err := archive.List(ctx, opened)
 		if err != nil {
 			return err
@@ -256,7 +255,7 @@ func (s *setup) listBackups(ctx context.Context, fn func(context.Context, backup
 
 // hasBackup reports whether the place for backups holds one of any kind, or the rest of one.
 func (s *setup) hasBackup(ctx context.Context) (found bool, err error) {
-	err = s.listBackups(ctx, func(ctx context.Context, opened backup.Target, catalog *archive.Catalog) error {
+	err = s.listBackups(ctx, func(ctx context.Context, opened destination.Target, catalog *archive.Catalog) error {
 		snapshots, err := source.Snapshots(ctx, opened)
 		found = len(catalog.Stores)+len(catalog.Strays)+len(snapshots) > 0
 		return err
@@ -270,7 +269,7 @@ const staysOff = "No machine of the old cluster may run again."
 func (s *setup) takeOverBackup(ctx context.Context) (reached int64, err error) {
 	var quiet time.Duration
 	watches := map[archive.StoreID]*restore.Watch{}
-	look := func(ctx context.Context, _ backup.Target, catalog *archive.Catalog) (err error) {
+	look := func(ctx context.Context, _ destination.Target, catalog *archive.Catalog) (err error) {
 		for _, store := range catalog.Stores {
 			w := cmp.Or(watches[store.ID], &restore.Watch{Interval: s.opts.BackupContinuous, Machine: s.p.Machine})
 			if err := w.Check(ctx, store); err != nil && !errors.Is(err, restore.ErrWatching) {

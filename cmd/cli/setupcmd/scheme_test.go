@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/destination"
 )
 
@@ -18,7 +17,7 @@ import (
 
 func init() {
 	destination.Register("mem", destination.Scheme{
-		Open: func(d destination.Destination) (backup.Target, error) { return memFolder(d.String()), nil },
+		Open: func(d destination.Destination) (destination.Target, error) { return memFolder(d.String()), nil },
 	})
 }
 
@@ -43,7 +42,7 @@ func (f memFolder) ReadObject(_ context.Context, name string, offset, length int
 	return io.ReadAll(io.NewSectionReader(bytes.NewReader(object.([]byte)), offset, length))
 }
 
-func (f memFolder) ScanObjects(_ context.Context, prefix string, begin func() backup.Visitor) error {
+func (f memFolder) ScanObjects(_ context.Context, prefix string, begin func() destination.Visitor) error {
 	visit := begin()
 	for url, object := range memObjects.Range {
 		if rest, ok := strings.CutPrefix(url.(string), string(f)+prefix); ok {
@@ -58,7 +57,7 @@ func (f memFolder) RemoveObject(_ context.Context, name string) error {
 	return nil
 }
 
-func (f memFolder) Put(ctx context.Context, b backup.Backup, r io.Reader) error {
+func (f memFolder) Put(ctx context.Context, b destination.Snapshot, r io.Reader) error {
 	data := make([]byte, b.Size)
 	if _, err := io.ReadFull(r, data); err != nil {
 		return err
@@ -71,7 +70,9 @@ func (f memFolder) Open(ctx context.Context, name string) (io.ReadCloser, error)
 	return io.NopCloser(bytes.NewReader(data)), err
 }
 
-func (f memFolder) List(ctx context.Context) ([]backup.Backup, error) { return backup.ListIn(ctx, f) }
+func (f memFolder) List(ctx context.Context) ([]destination.Snapshot, error) {
+	return destination.ListIn(ctx, f)
+}
 
 func (f memFolder) Remove(ctx context.Context, name string) error { return f.RemoveObject(ctx, name) }
 

@@ -15,8 +15,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
@@ -27,7 +27,7 @@ type Catalog struct {
 	// Strays are the other names in the folder of continuous backups, or a thousand of them.
 	Strays []string
 
-	place backup.Target
+	place destination.Target
 }
 
 // StoreBackup is the continuous backup of one store.
@@ -37,23 +37,25 @@ type StoreBackup struct {
 	// wrong clock.
 	Timelines []*Timeline
 
-	place backup.Target
+	place destination.Target
 	bad   badBases
 	// compared is set once findForks has read the loose ends of this listing.
 	compared bool
 }
 
 // List reads the catalog of a place.
-func List(ctx context.Context, place backup.Target) (*Catalog, error) { return list(ctx, place, root) }
+func List(ctx context.Context, place destination.Target) (*Catalog, error) {
+	return list(ctx, place, root)
+}
 
-func list(ctx context.Context, place backup.Target, prefix string) (*Catalog, error) {
+func list(ctx context.Context, place destination.Target, prefix string) (*Catalog, error) {
 	c, _, err := listWith(ctx, place, nil, func() (*names, error) { return listNames(ctx, place, prefix, nil) })
 	return c, err
 }
 
 // listWith makes a catalog from a listing, and from the notes that have lineages. It returns those for the next call.
 // If a server keeps replacing a note, the timeline's lineage stays unknown.
-func listWith(ctx context.Context, place backup.Target, known lineageNotes, listNames func() (*names, error)) (*Catalog, lineageNotes, error) {
+func listWith(ctx context.Context, place destination.Target, known lineageNotes, listNames func() (*names, error)) (*Catalog, lineageNotes, error) {
 	for attempt := 1; ; attempt++ {
 		n, err := listNames()
 		if err != nil {
@@ -73,7 +75,7 @@ func listWith(ctx context.Context, place backup.Target, known lineageNotes, list
 	}
 }
 
-func (n *names) catalog(place backup.Target) (*Catalog, error) {
+func (n *names) catalog(place destination.Target) (*Catalog, error) {
 	if n.newer {
 		return nil, fmt.Errorf("%s: %w", place, ErrNewer)
 	}
@@ -102,7 +104,7 @@ func (n *names) catalog(place backup.Target) (*Catalog, error) {
 }
 
 // Place returns the place that was listed.
-func (c *Catalog) Place() backup.Target { return c.place }
+func (c *Catalog) Place() destination.Target { return c.place }
 
 // ParseStoreID reads a store's ID as a listing shows it.
 func ParseStoreID(text string) (StoreID, error) {
@@ -357,12 +359,12 @@ func markName(id StoreID) string {
 }
 
 // ReadHostMark is StoreBackup.ReadMark for the destination of a host.
-func ReadHostMark(ctx context.Context, place backup.Target) (Mark, error) {
+func ReadHostMark(ctx context.Context, place destination.Target) (Mark, error) {
 	return (&StoreBackup{ID: WholeHost, place: place}).ReadMark(ctx)
 }
 
 // PutMark replaces the mark of a store.
-func PutMark(ctx context.Context, place backup.Target, id StoreID, m Mark) error {
+func PutMark(ctx context.Context, place destination.Target, id StoreID, m Mark) error {
 	text, err := json.Marshal(m)
 	if err != nil {
 		return err

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // A bucket that refuses deletes keeps the sources of every merged object: 500,000 names a month. Two measures keep such a place cheap.
@@ -57,7 +57,7 @@ type folderID struct {
 }
 
 // List is like the function List. Timeline.Omitted lacks the names that it has skipped.
-func (l *Lister) List(ctx context.Context, place backup.Target) (*Catalog, error) {
+func (l *Lister) List(ctx context.Context, place destination.Target) (*Catalog, error) {
 	c, used, err := listWith(ctx, place, *cmp.Or(l.lineageNotes.Load(), new(lineageNotes)), func() (*names, error) {
 		last := l.last.Load()
 		n, err := listNames(ctx, place, root, last)
@@ -96,8 +96,8 @@ type names struct {
 	skipFrom, skipTo string
 }
 
-func listNames(ctx context.Context, place backup.Target, prefix string, known *memory) (n *names, err error) {
-	err = place.ScanObjects(ctx, prefix, func() backup.Visitor {
+func listNames(ctx context.Context, place destination.Target, prefix string, known *memory) (n *names, err error) {
+	err = place.ScanObjects(ctx, prefix, func() destination.Visitor {
 		n = &names{folders: map[folderID]*folderNames{}, known: known}
 		return n.add
 	})

@@ -6,13 +6,13 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 )
 
 // sortedNames is a bucket that lists in order, and counts the names that it sends.
 type sortedNames struct {
-	backup.Target
+	destination.Target
 	names []string
 	sent  int
 	// stubborn makes it skip nothing.

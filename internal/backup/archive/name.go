@@ -15,7 +15,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -325,7 +325,7 @@ func (s *StoreBackup) NewNote(t *Timeline, reason Reason) *Object {
 }
 
 // PutNote stores a note in a place, and adds it to the timeline.
-func (t *Timeline) PutNote(ctx context.Context, place backup.Target, o *Object) error {
+func (t *Timeline) PutNote(ctx context.Context, place destination.Target, o *Object) error {
 	err := place.PutObject(ctx, o.Name(), Encode(o, nil))
 	if err == nil {
 		t.Notes = append(slices.Clip(t.Notes), o)
@@ -415,7 +415,7 @@ func (c *Catalog) readLineages(ctx context.Context, known lineageNotes) (used li
 	return used, gone
 }
 
-func readLineageNote(ctx context.Context, place backup.Target, o *Object) (LineageAt, error) {
+func readLineageNote(ctx context.Context, place destination.Target, o *Object) (LineageAt, error) {
 	if o.Size > 2*lineage.MaxBytes {
 		return LineageAt{}, nil
 	}

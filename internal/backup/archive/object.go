@@ -17,7 +17,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -122,7 +122,7 @@ type located struct {
 }
 
 // readTable reads an object's table. It asks for at least the given number of bytes.
-func readTable(ctx context.Context, place backup.Target, o *Object, atLeast int64) (*table, error) {
+func readTable(ctx context.Context, place destination.Target, o *Object, atLeast int64) (*table, error) {
 	t := &table{object: o}
 	if o.Size < int64(headerBytes) {
 		return nil, bad(o, "it is cut after %d bytes", o.Size)
@@ -183,7 +183,7 @@ func (b block) valid() bool {
 }
 
 // extend makes t.start hold at least n bytes.
-func (t *table) extend(ctx context.Context, place backup.Target, n int64) error {
+func (t *table) extend(ctx context.Context, place destination.Target, n int64) error {
 	have := int64(len(t.start))
 	if n <= have {
 		return nil
@@ -210,7 +210,7 @@ func checked(o *Object, b block, at int64, stored []byte) ([]byte, error) {
 }
 
 // readRange reads exactly length bytes.
-func readRange(ctx context.Context, place backup.Target, o *Object, offset, length int64) ([]byte, error) {
+func readRange(ctx context.Context, place destination.Target, o *Object, offset, length int64) ([]byte, error) {
 	if length == 0 {
 		return nil, nil
 	}
@@ -230,7 +230,7 @@ func readRange(ctx context.Context, place backup.Target, o *Object, offset, leng
 }
 
 // ReadPieces reads a whole object, and checks it as far as that is possible without a key.
-func ReadPieces(ctx context.Context, place backup.Target, o *Object) ([]*Piece, error) {
+func ReadPieces(ctx context.Context, place destination.Target, o *Object) ([]*Piece, error) {
 	t, err := readTable(ctx, place, o, wholeRead)
 	if err == nil {
 		err = t.extend(ctx, place, o.Size)

@@ -12,14 +12,14 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // reader reads the pieces of objects. It is safe for concurrent use.
 type reader struct {
-	place      backup.Target
+	place      destination.Target
 	identities []age.Identity
 	machine    machine.Machine
 	kept       atomic.Int64 // the size of the meta blocks in memory
@@ -260,7 +260,7 @@ type extentCache struct {
 }
 
 // load returns the bytes of an extent. Concurrent callers share one fetch. If that fails, the next caller tries again.
-func (c *extentCache) load(ctx context.Context, place backup.Target, e *extent) ([]byte, error) {
+func (c *extentCache) load(ctx context.Context, place destination.Target, e *extent) ([]byte, error) {
 	for {
 		data, other := c.claim(e)
 		switch {
@@ -290,7 +290,7 @@ func (c *extentCache) claim(e *extent) (data []byte, other <-chan struct{}) {
 	return e.data, other
 }
 
-func (c *extentCache) fetch(ctx context.Context, place backup.Target, e *extent) ([]byte, error) {
+func (c *extentCache) fetch(ctx context.Context, place destination.Target, e *extent) ([]byte, error) {
 	defer func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()

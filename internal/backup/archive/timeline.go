@@ -10,7 +10,7 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
@@ -227,7 +227,7 @@ func (s *Span) Needed() []*Object {
 
 // Check returns a *BadObjectError if an object is damaged. It needs no key. Of an object above wholeBytes it checks only the table
 // and the length.
-func Check(ctx context.Context, place backup.Target, o *Object, wholeBytes int64) (err error) {
+func Check(ctx context.Context, place destination.Target, o *Object, wholeBytes int64) (err error) {
 	const usualTable = 8 << 10
 	if o.Size <= wholeBytes {
 		_, err = ReadPieces(ctx, place, o)

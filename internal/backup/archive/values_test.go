@@ -16,13 +16,13 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // oneObject is a place with a single object. It counts the reads, and fails them on request.
 type oneObject struct {
-	backup.Target
+	destination.Target
 	data  []byte
 	reads atomic.Int64
 	away  atomic.Bool

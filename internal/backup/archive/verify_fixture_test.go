@@ -14,13 +14,13 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
 // shelf is a place in memory. An object without data is listed, but cannot be read.
 type shelf struct {
-	backup.Target
+	destination.Target
 	data map[string][]byte
 	// reading is called before each read, if set.
 	reading func(name string) error
@@ -42,7 +42,7 @@ func (s *shelf) ReadObject(_ context.Context, name string, offset, length int64)
 	return slices.Clone(data[min(offset, size):min(offset+length, size)]), nil
 }
 
-func (s *shelf) ScanObjects(_ context.Context, prefix string, begin func() backup.Visitor) error {
+func (s *shelf) ScanObjects(_ context.Context, prefix string, begin func() destination.Visitor) error {
 	visit := begin()
 	for name, data := range s.data {
 		switch {
@@ -164,7 +164,7 @@ func (s *sample) name(short string) string { return s.objects[short].Name() }
 // copyOfPlace returns a place that a test may change. It must not write to the bytes of an object.
 func (s *sample) copyOfPlace() *shelf { return &shelf{data: maps.Clone(s.place.data)} }
 
-func storeIn(t *testing.T, place backup.Target) *StoreBackup {
+func storeIn(t *testing.T, place destination.Target) *StoreBackup {
 	t.Helper()
 	c, err := List(t.Context(), place)
 	if err != nil || len(c.Stores) != 1 {
@@ -173,7 +173,7 @@ func storeIn(t *testing.T, place backup.Target) *StoreBackup {
 	return c.Stores[0]
 }
 
-func verdictOf(t *testing.T, place backup.Target, o VerifyOptions) *Findings {
+func verdictOf(t *testing.T, place destination.Target, o VerifyOptions) *Findings {
 	t.Helper()
 	verdicts, err := storeIn(t, place).Verify(t.Context(), o)
 	if err != nil || len(verdicts) == 0 {

@@ -18,7 +18,6 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"golang.org/x/sys/unix"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/source"
@@ -39,7 +38,7 @@ type Remedies interface {
 	Change(setting, value string) []remedy.Step
 	Elsewhere() []remedy.Step
 	Newest() []remedy.Step
-	Snapshot(backup.Backup) remedy.Plan
+	Snapshot(destination.Snapshot) remedy.Plan
 	Timeline(archive.StoreID, archive.TimelineID) remedy.Plan
 	OtherStore(own, other archive.StoreID) remedy.Plan
 	Rival(place string) remedy.Plan

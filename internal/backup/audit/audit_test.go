@@ -16,10 +16,10 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
@@ -35,7 +35,7 @@ const continuous, scheduled = "--backup-continuous=5s", "--backup-schedule=@ever
 
 // bucket is a directory with faults.
 type bucket struct {
-	*backup.Dir
+	*destination.Directory
 	readOnly, unreadable, hangs atomic.Bool
 	listings                    atomic.Int64
 }
@@ -44,22 +44,22 @@ func (b *bucket) PutObject(ctx context.Context, name string, data []byte) error 
 	if b.readOnly.Load() {
 		return &fs.PathError{Op: "write", Path: name, Err: fs.ErrPermission}
 	}
-	return b.Dir.PutObject(ctx, name, data)
+	return b.Directory.PutObject(ctx, name, data)
 }
 
 func (b *bucket) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
 	if b.unreadable.Load() && strings.Contains(name, "base-") {
 		return nil, fs.ErrPermission
 	}
-	return b.Dir.ReadObject(ctx, name, offset, length)
+	return b.Directory.ReadObject(ctx, name, offset, length)
 }
 
-func (b *bucket) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+func (b *bucket) ScanObjects(ctx context.Context, prefix string, begin func() destination.Visitor) error {
 	b.listings.Add(1)
 	for b.hangs.Load() {
 		time.Sleep(time.Second)
 	}
-	return b.Dir.ScanObjects(ctx, prefix, begin)
+	return b.Directory.ScanObjects(ctx, prefix, begin)
 }
 
 type site struct {
@@ -76,7 +76,7 @@ type site struct {
 
 func newSite(t *testing.T, count int, flags ...string) *site {
 	s := &site{t: t, dir: filepath.Join(t.TempDir(), "backup")}
-	s.bucket = &bucket{Dir: backup.NewWriteDir(s.dir)}
+	s.bucket = &bucket{Directory: destination.NewWriteDir(s.dir)}
 	s.Site = nt.NewSite(t, count, append(flags, "--backup-to="+nt.Bucket(t, s.bucket))...)
 	s.running = s.All()
 	s.Start(s.running...)
@@ -200,7 +200,7 @@ func TestLossOutlastsTheLeader(t *testing.T) {
 		s.accept()
 		s.want("kept")
 
-		s.Flags = append(s.Flags, "--backup-to="+nt.Bucket(t, backup.NewWriteDir(t.TempDir())))
+		s.Flags = append(s.Flags, "--backup-to="+nt.Bucket(t, destination.NewWriteDir(t.TempDir())))
 		s.Start(former)
 		s.Put(former, "k")
 		s.running = s.All()
@@ -454,7 +454,7 @@ func TestFollowerCouldNotTakeOver(t *testing.T) {
 		recipient, _ := agetest.Key(t)
 		s := newSite(t, 3, kind, "--backup-recipient="+recipient)
 		s.want("kept")
-		follower, own := (s.inCharge+1)%3, &bucket{Dir: backup.NewWriteDir(s.dir)}
+		follower, own := (s.inCharge+1)%3, &bucket{Directory: destination.NewWriteDir(s.dir)}
 		restart := func() {
 			s.Stop(follower)
 			s.Start(follower)
@@ -530,7 +530,7 @@ func TestSnapshotDatedAhead(t *testing.T) {
 		assert.OK(t, os.Remove(s.files("*.db")[0])) // as a lifecycle rule does
 		s.want("kept")
 		path := s.files("*.db")[0]
-		b, _ := backup.Parse(filepath.Base(path))
+		b, _ := destination.ParseSnapshotName(filepath.Base(path))
 		b.Time = b.Time.Add(24*time.Hour + 30*time.Minute)
 		assert.OK(t, os.Link(path, filepath.Join(s.dir, b.Name())))
 		s.restart(func() { time.Sleep(24 * time.Hour) })
@@ -547,7 +547,7 @@ func TestSnapshotDiscardedLate(t *testing.T) {
 			s := newSite(t, 1, scheduled)
 			s.want("kept")
 			path := s.files("*.db")[0]
-			b, _ := backup.Parse(filepath.Base(path))
+			b, _ := destination.ParseSnapshotName(filepath.Base(path))
 			b.Time = b.Time.Add(-time.Second)
 			failed := filepath.Join(s.dir, b.Name())
 			assert.OK(t, os.Link(path, failed))

@@ -13,11 +13,11 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -204,14 +204,14 @@ func (c *verifier) awaitUploads(ctx context.Context, st *archive.StoreBackup) (_
 }
 
 // compareSnapshots is for --snapshots-only. The server's last snapshot must have all writes, or be recent.
-func (c *verifier) compareSnapshots(ctx context.Context, all []backup.Backup) error {
+func (c *verifier) compareSnapshots(ctx context.Context, all []destination.Snapshot) error {
 	conn, status, err := c.Connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	h := status.GetHeader()
-	own := slices.DeleteFunc(slices.Clone(all), func(b backup.Backup) bool {
+	own := slices.DeleteFunc(slices.Clone(all), func(b destination.Snapshot) bool {
 		return b.Cluster != h.GetClusterId() || b.Mark != "" || b.Revision > h.GetRevision()
 	})
 	if len(own) == 0 {

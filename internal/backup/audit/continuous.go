@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/source"
@@ -137,7 +138,7 @@ func (c *continuous) checkFully(ctx context.Context, attempt int) (e condition.E
 	err = checkNewest(ctx, v.Catalog, store)
 	newer, _ := errors.AsType[*source.NewerSnapshotError](err)
 	// This store has made a snapshot since its last upload. The next upload ends the refusal.
-	behindOwnSnapshot := newer != nil && standing.OfOne(standing.Reference{Lineage: c.Store.Index().Lineage()}, newer.Snapshot.Copy()).Proven()
+	behindOwnSnapshot := newer != nil && standing.OfOne(standing.Reference{Lineage: c.Store.Index().Lineage()}, backup.CopyOf(newer.Snapshot)).Proven()
 	overtaken := source.NewestWhole(store) != v.Own
 	// An uploader that looks for its chain again may claim the timeline anew, or begin another.
 	resumeMayHelp := overtaken || store.Retired() || errors.As(err, new(*archive.NotWholeError))

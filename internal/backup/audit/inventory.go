@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -53,7 +54,7 @@ type moment struct {
 
 func momentAt(p archive.Point) moment { return moment{p.Revision, p.Time.UnixMilli()} }
 
-func momentOf(b backup.Backup) moment { return moment{b.Revision, b.Time.UnixMilli()} }
+func momentOf(b destination.Snapshot) moment { return moment{b.Revision, b.Time.UnixMilli()} }
 
 func (m moment) String() string {
 	return archive.Point{Revision: m.Revision, Time: time.UnixMilli(m.UnixMs)}.String()
@@ -251,7 +252,7 @@ func (v inventory) lostStretches(present []stretch, e expiry) (lost []stretch) {
 }
 
 // lostSnapshots returns the snapshots of the inventory that are missing or damaged, although the retention would keep them.
-func (v inventory) lostSnapshots(listed []backup.Backup, keep backup.Keep, now time.Time) (lost []moment) {
+func (v inventory) lostSnapshots(listed []destination.Snapshot, keep backup.Keep, now time.Time) (lost []moment) {
 	known := map[moment]bool{}
 	for _, m := range v.Snapshots {
 		known[m] = true
@@ -301,11 +302,11 @@ func ParseLossID(text string) (LossID, error) {
 }
 
 // mark returns the name of the file that accepts a loss of snapshots.
-func (id LossID) mark() string { return "keelson-lost-" + id.String() + string(backup.Accepted) }
+func (id LossID) mark() string { return "keelson-lost-" + id.String() + string(destination.Accepted) }
 
 // PrepareAccept returns a function that accepts a loss. The store is that of a continuous backup, or "" for snapshots.
 // The acceptance lies with its kind of backup, because a server's credentials may be good for only that kind.
-func PrepareAccept(ctx context.Context, place backup.Target, store string, id LossID) (accept func() error, _ error) {
+func PrepareAccept(ctx context.Context, place destination.Target, store string, id LossID) (accept func() error, _ error) {
 	if store == "" {
 		all, err := source.Snapshots(ctx, place)
 		if err == nil && len(all) == 0 {

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 )
@@ -19,7 +19,7 @@ import (
 // Spare describes a server that has no store yet, but may come to be in charge of the backup.
 type Spare struct {
 	Settings
-	Place backup.Target
+	Place destination.Target
 	// Continuous is set if the server would make a continuous backup, and not only snapshots.
 	Continuous bool
 }
@@ -83,7 +83,7 @@ func (s Spare) testTakeover(ctx context.Context, effort condition.Effort) error 
 
 // Unloaded describes a store that does not run.
 type Unloaded struct {
-	Place backup.Target
+	Place destination.Target
 	// Store is the ID in its continuous backup, or 0 if it has only snapshots. The only store of a place counts under any ID.
 	Store archive.StoreID
 	// Reached is a revision that the continuous backup has had, or 0 if none is known.
@@ -155,6 +155,6 @@ func (u Unloaded) check(ctx context.Context) (e condition.Evidence, _ error) {
 	if err != nil {
 		return e, err
 	}
-	oldest := slices.IndexFunc(all, func(b backup.Backup) bool { return b.Cluster == chosen.Cluster && b.Mark == chosen.Mark })
+	oldest := slices.IndexFunc(all, func(b destination.Snapshot) bool { return b.Cluster == chosen.Cluster && b.Mark == chosen.Mark })
 	return kept(u.Now.Sub(chosen.Time), all[oldest].Time), nil
 }

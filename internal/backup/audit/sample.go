@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/base/contain"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -169,7 +170,7 @@ func readAll(ctx context.Context, files []file, wholeBytes int64) []error {
 }
 
 // checkSnapshot returns backup.ErrAltered or etcdfile.ErrHash if a snapshot is damaged.
-func checkSnapshot(ctx context.Context, place backup.Target, b backup.Backup, wholeBytes int64) error {
+func checkSnapshot(ctx context.Context, place destination.Target, b destination.Snapshot, wholeBytes int64) error {
 	const (
 		startBytes = 64 << 10 // covers the header of age
 		sector     = 512
@@ -201,7 +202,7 @@ func checkSnapshot(ctx context.Context, place backup.Target, b backup.Backup, wh
 }
 
 // checkSum returns backup.ErrAltered if a snapshot's SHA-256 is not the wanted one.
-func checkSum(ctx context.Context, place backup.Target, b backup.Backup, want []byte) error {
+func checkSum(ctx context.Context, place destination.Target, b destination.Snapshot, want []byte) error {
 	stored, err := place.Open(ctx, b.Name())
 	if err != nil {
 		return err

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive/ship"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/walltime"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -23,7 +24,7 @@ import (
 type Schedule struct {
 	Runner *backup.Runner
 	// Place, Keep and Cluster are those of the Runner.
-	Place   backup.Target
+	Place   destination.Target
 	Keep    backup.Keep
 	Cluster uint64
 	// Continuous is set if the store has a continuous backup too. A plain restore then takes that one.
@@ -45,7 +46,7 @@ type scheduled struct {
 // Scheduled returns the Auditor of scheduled backups.
 func Scheduled(o Options, s Schedule) *Auditor {
 	if o.Dir != "" {
-		s.Place = backup.NewReadDir(o.Dir) // the listings of the Runner's directory write to it
+		s.Place = destination.NewReadDir(o.Dir) // the listings of the Runner's directory write to it
 	}
 	a := newAuditor(o, mvcc.ScheduledBackup, s.Place.String())
 	a.noun = "scheduled backup"
@@ -63,7 +64,7 @@ func (s *scheduled) lag() (time.Duration, bool) {
 func (s *scheduled) testTakeover(ctx context.Context, known inventory) error {
 	all, err := source.Snapshots(ctx, s.Place)
 	newest := known.Snapshots[max(len(known.Snapshots)-1, 0):]
-	arrives := slices.ContainsFunc(all, func(b backup.Backup) bool {
+	arrives := slices.ContainsFunc(all, func(b destination.Snapshot) bool {
 		if len(newest) == 0 {
 			return true
 		}
@@ -116,7 +117,7 @@ func (s *scheduled) checkFully(ctx context.Context, attempt int) (condition.Evid
 func (s *scheduled) checkOnce(ctx context.Context, effort condition.Effort, attempt int) (e condition.Evidence, err error) {
 	lag, _ := s.lag()
 	last, _ := s.Runner.Last() // before the listing, which must confirm it
-	var all []backup.Backup
+	var all []destination.Snapshot
 	list := func() (err error) {
 		all, err = source.Snapshots(ctx, s.Place)
 		return err
@@ -136,7 +137,7 @@ func (s *scheduled) checkOnce(ctx context.Context, effort condition.Effort, atte
 	if err := s.compareInventory(ctx, l, effort); err != nil {
 		return e, err
 	}
-	listed := slices.ContainsFunc(all, func(b backup.Backup) bool { return b.Name() == last.Name() })
+	listed := slices.ContainsFunc(all, func(b destination.Snapshot) bool { return b.Name() == last.Name() })
 	if effort == condition.Full && attempt == 0 {
 		if err := s.noteOutage(s.probe(ctx)); err != nil {
 			return e, err
@@ -164,18 +165,18 @@ func (s *scheduled) checkOnce(ctx context.Context, effort condition.Effort, atte
 
 // listing has the snapshots of a destination, the oldest first.
 type listing struct {
-	all []backup.Backup
+	all []destination.Snapshot
 	// store is newer than the listing. last is older, and is the newest snapshot that the Runner has verified.
 	store backup.State
-	last  backup.Backup
+	last  destination.Snapshot
 	// chosen and refused are the results of source.ChooseSnapshot.
-	chosen  backup.Backup
+	chosen  destination.Snapshot
 	refused error
 }
 
 // owns reports whether a snapshot is of the store's present history.
-func (l listing) owns(b backup.Backup) bool {
-	return b.Cluster == l.store.Cluster && l.store.Standings([]backup.Backup{b})[0].Own()
+func (l listing) owns(b destination.Snapshot) bool {
+	return b.Cluster == l.store.Cluster && l.store.Standings([]destination.Snapshot{b})[0].Own()
 }
 
 // judge returns the evidence of a listing that has the Runner's last snapshot.
@@ -190,7 +191,7 @@ func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e 
 	}
 	unusable := l.refused != nil || !l.owns(l.chosen)
 	for _, b := range slices.Backward(l.all) {
-		ofOtherStore := b.Cluster != s.Cluster && b.Mark != backup.Accepted
+		ofOtherStore := b.Cluster != s.Cluster && b.Mark != destination.Accepted
 		if unusable && s.Continuous == nil && ofOtherStore {
 			return broken(condition.SeveralStores,
 				fmt.Sprintf("the destination also has snapshots of the cluster %x, so a restore would not choose this store's", b.Cluster),
@@ -213,7 +214,7 @@ func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e 
 			remedy.Do(s.Remedies.Change("backup-continuous", "5s")...).
 				OrIf("you need none of its data", remedy.MoveAway(s.place+"continuous")).Losing("the moments of that backup")), nil
 	}
-	oldest := slices.IndexFunc(l.all, func(b backup.Backup) bool { return l.owns(b) && !s.inventory.damaged(b.Name()) })
+	oldest := slices.IndexFunc(l.all, func(b destination.Snapshot) bool { return l.owns(b) && !s.inventory.damaged(b.Name()) })
 	return kept(lag, l.all[oldest].Time), nil
 }
 
@@ -240,7 +241,7 @@ func (s *scheduled) replaceUnusable(ctx context.Context, l listing) (condition.E
 
 // obstacle returns the snapshot that keeps a restore from choosing the store's newest one. A drill raises the revision, so the snapshots
 // of a drill are far above those of the store that goes on.
-func (l listing) obstacle() backup.Backup {
+func (l listing) obstacle() destination.Snapshot {
 	if beside, ok := errors.AsType[*source.BesideCopyError](l.refused); ok && l.store.Revision >= l.chosen.Revision {
 		return beside.Later // the store is that copy, and a wrong clock has dated one of the two
 	}
@@ -260,7 +261,7 @@ func (s *scheduled) runAndFlush(ctx context.Context, work func(context.Context) 
 // probe tests whether the destination can be written. In a directory, Sweep removes a file that stays.
 func (s *scheduled) probe(ctx context.Context) error { return probeSnapshots(ctx, s.Place, s.Cluster) }
 
-func probeSnapshots(ctx context.Context, place backup.Target, cluster uint64) error {
+func probeSnapshots(ctx context.Context, place destination.Target, cluster uint64) error {
 	name := fmt.Sprintf("keelson-%016x-probe-%08x.part", cluster, rand.Uint32())
 	if err := place.PutObject(ctx, name, []byte("\n")); err != nil {
 		return err
@@ -317,7 +318,7 @@ func (s *scheduled) compareInventory(ctx context.Context, l listing, effort cond
 }
 
 // check implements file.check. A shorter read must not clear a snapshot in which a whole one has found damage.
-func (s *scheduled) check(ctx context.Context, b backup.Backup, l listing, wholeBytes int64) error {
+func (s *scheduled) check(ctx context.Context, b destination.Snapshot, l listing, wholeBytes int64) error {
 	switch damaged := s.inventory.damaged(b.Name()); {
 	case b.Name() == l.chosen.Name(): // a restore would read this one, so it gets the whole budget
 	case !damaged:
@@ -375,16 +376,18 @@ const lateRemoval = time.Minute
 
 // stays reports whether a snapshot may enter the inventory. A server discards a snapshot whose read-back has failed, and that removal
 // would look like a loss. The server sends the removal before it begins the next snapshot.
-func (l listing) stays(b backup.Backup, now time.Time) bool {
+func (l listing) stays(b destination.Snapshot, now time.Time) bool {
 	if b.Name() == l.last.Name() {
 		return true // the Runner has verified it
 	}
-	followedLongAgo := func(next backup.Backup) bool { return next.Time.After(b.Time) && now.Sub(next.Time) >= lateRemoval }
+	followedLongAgo := func(next destination.Snapshot) bool {
+		return next.Time.After(b.Time) && now.Sub(next.Time) >= lateRemoval
+	}
 	return b.Time.Before(l.last.Time) && slices.ContainsFunc(l.all, followedLongAgo)
 }
 
 // byLifecycle reports whether a lifecycle rule of the bucket explains a loss. Such a rule counts in days, and removes the oldest snapshots.
-func (s *scheduled) byLifecycle(lost []moment, listed []backup.Backup) bool {
+func (s *scheduled) byLifecycle(lost []moment, listed []destination.Snapshot) bool {
 	had := s.inventory.Snapshots
 	leftToBucket := s.Dir == "" && s.Keep == (backup.Keep{})
 	if !leftToBucket || len(lost) == len(had) {
@@ -393,7 +396,7 @@ func (s *scheduled) byLifecycle(lost []moment, listed []backup.Backup) bool {
 	onlyOldest := slices.Equal(lost, had[:len(lost)])
 	dayOld := expired(lost[len(lost)-1], 24*time.Hour, s.Now())
 	// A lost snapshot that is still listed is damaged, and no rule does that.
-	anyDamaged := slices.ContainsFunc(listed, func(b backup.Backup) bool { return slices.Contains(lost, momentOf(b)) })
+	anyDamaged := slices.ContainsFunc(listed, func(b destination.Snapshot) bool { return slices.Contains(lost, momentOf(b)) })
 	return onlyOldest && dayOld && !anyDamaged
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/reason"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/etcdfile"
 )
@@ -29,7 +30,7 @@ import (
 
 // VerifyOptions say what to prove.
 type VerifyOptions struct {
-	Place backup.Target
+	Place destination.Target
 	// Store chooses among several continuous backups. Timeline limits the proof to one timeline, without the snapshots. Optional.
 	Store, Timeline string
 	Identities      []age.Identity
@@ -122,11 +123,11 @@ func Verify(ctx context.Context, o VerifyOptions) (VerifyResult, error) {
 }
 
 func (c *verifier) run(ctx context.Context) (err error) {
-	var snapshots []backup.Backup
+	var snapshots []destination.Snapshot
 	if c.Timeline == "" {
 		snapshots, err = source.Snapshots(ctx, c.Place)
 	}
-	if errors.Is(err, backup.ErrForbidden) && !c.SnapshotsOnly {
+	if errors.Is(err, destination.ErrForbidden) && !c.SnapshotsOnly {
 		c.result.SnapshotsUnlisted = true
 		c.Observer.Note(fmt.Sprintf("warning: only the continuous backup is checked, because these credentials cannot %v", err))
 		err = nil
@@ -243,7 +244,7 @@ type VerifiedSnapshot struct {
 }
 
 // verifySnapshots reports on each snapshot. An error means that the place could not be read.
-func (c *verifier) verifySnapshots(ctx context.Context, all []backup.Backup) error {
+func (c *verifier) verifySnapshots(ctx context.Context, all []destination.Snapshot) error {
 	if len(all) == 0 {
 		return nil
 	}
@@ -285,7 +286,7 @@ func (c *verifier) verifySnapshots(ctx context.Context, all []backup.Backup) err
 	return nil
 }
 
-func (c *verifier) checkSnapshot(r io.Reader, b backup.Backup) (proved bool, fault error) {
+func (c *verifier) checkSnapshot(r io.Reader, b destination.Snapshot) (proved bool, fault error) {
 	switch {
 	case !b.Encrypted:
 		return true, etcdfile.VerifyHash(r)

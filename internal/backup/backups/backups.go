@@ -23,7 +23,6 @@ import (
 	"fmt"
 	"io/fs"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/restore"
@@ -65,7 +64,7 @@ func New(flags *config.Options, remedies *restore.Remedies) (b *Set, err error) 
 }
 
 // Open returns the directory or bucket that a server writes its backups to, or nil if the flags name none. It does not access it.
-func Open(flags *config.Options) (backup.Target, error) {
+func Open(flags *config.Options) (destination.Target, error) {
 	place := flags.BackupDestination()
 	if !place.IsSet() {
 		return nil, nil
@@ -122,7 +121,7 @@ func (b *Set) Attach(to *store.Options, server Server) {
 }
 
 // Continuous returns the directory or bucket of the continuous backup, or nil if that backup is off.
-func (b *Set) Continuous() backup.Target {
+func (b *Set) Continuous() destination.Target {
 	if b.continuous == nil {
 		return nil
 	}
@@ -194,7 +193,7 @@ func explainUnlisted(err error) error {
 
 // listSnapshots lists the scheduled backups in a destination. Call archive.List first: it finds the parent directory, and a
 // missing directory is then an empty one.
-func listSnapshots(ctx context.Context, place destination.Destination, target backup.Target) ([]backup.Backup, error) {
+func listSnapshots(ctx context.Context, place destination.Destination, target destination.Target) ([]destination.Snapshot, error) {
 	snapshots, err := target.List(ctx)
 	if !place.InBucket() && errors.Is(err, fs.ErrNotExist) {
 		err = nil

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/sqllog"
@@ -23,7 +24,7 @@ import (
 // continuous is the continuous backup of a store.
 type continuous struct {
 	set        *Set
-	target     backup.Target
+	target     destination.Target
 	recipients []age.Recipient
 
 	// attach sets these fields.

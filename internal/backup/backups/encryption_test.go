@@ -7,15 +7,15 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 type unlistedDir struct {
-	*backup.Dir
+	*destination.Directory
 	err error
 }
 
-func (d unlistedDir) List(context.Context) ([]backup.Backup, error) { return nil, d.err }
+func (d unlistedDir) List(context.Context) ([]destination.Snapshot, error) { return nil, d.err }
 
 func TestFirstBackupWaitsForTheListingOfTheOtherKind(t *testing.T) {
 	for failure, want := range map[error]error{syscall.EIO: syscall.EIO, context.Canceled: context.Canceled, syscall.EACCES: syscall.EACCES, fs.ErrNotExist: nil} {

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/standing"
 	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/remedy"
@@ -98,7 +99,7 @@ func (c comparer) restore(source []string) remedy.Plan {
 }
 
 // ownStore returns the member's store in the continuous backup, or nil. The member may have stopped before its store got an ID.
-func (c comparer) ownStore(ctx context.Context, target backup.Target, own cluster.DataExtent) (*archive.StoreBackup, error) {
+func (c comparer) ownStore(ctx context.Context, target destination.Target, own cluster.DataExtent) (*archive.StoreBackup, error) {
 	catalog, err := archive.List(ctx, target)
 	if err != nil {
 		return nil, err
@@ -115,7 +116,7 @@ func (c comparer) ownStore(ctx context.Context, target backup.Target, own cluste
 
 // furthestLacked returns the timeline and the snapshot with the highest revision, among those with writes that the member lacks. In a
 // tie it is the newest timeline. The store and both results may be nil.
-func furthestLacked(own cluster.DataExtent, s *archive.StoreBackup, snapshots []backup.Backup) (t *archive.Timeline, b *backup.Backup) {
+func furthestLacked(own cluster.DataExtent, s *archive.StoreBackup, snapshots []destination.Snapshot) (t *archive.Timeline, b *destination.Snapshot) {
 	s = cmp.Or(s, new(archive.StoreBackup))
 	copies := s.Copies()
 	for i, t := range s.Timelines {
@@ -128,7 +129,7 @@ func furthestLacked(own cluster.DataExtent, s *archive.StoreBackup, snapshots []
 		}
 	}
 	for _, b := range snapshots {
-		copies = append(copies, b.Copy())
+		copies = append(copies, backup.CopyOf(b))
 	}
 	standings := standing.Of(standing.Reference{Cluster: own.Cluster, Revision: own.Revision, Lineage: own.Lineage}, copies)
 	for i, next := range s.Timelines {
@@ -136,7 +137,7 @@ func furthestLacked(own cluster.DataExtent, s *archive.StoreBackup, snapshots []
 			t = next
 		}
 	}
-	furthest := func(counts func(backup.Backup) bool) (b *backup.Backup) {
+	furthest := func(counts func(destination.Snapshot) bool) (b *destination.Snapshot) {
 		for i, next := range snapshots {
 			if standings[len(s.Timelines)+i].Lacked() && counts(next) && (b == nil || next.Revision > b.Revision) {
 				b = &next
@@ -145,11 +146,11 @@ func furthestLacked(own cluster.DataExtent, s *archive.StoreBackup, snapshots []
 		return b
 	}
 	// A restored copy with another cluster ID may be a drill. So it must not hide the writes of the member's own history.
-	ownHistory := func(b backup.Backup) bool {
+	ownHistory := func(b destination.Snapshot) bool {
 		return b.Cluster == own.Cluster || b.Point.Restored <= own.Lineage.Point().Restored
 	}
 	if b = furthest(ownHistory); b == nil && t == nil {
-		b = furthest(func(backup.Backup) bool { return true })
+		b = furthest(func(destination.Snapshot) bool { return true })
 	}
 	return t, b
 }

@@ -3,9 +3,9 @@ package backups
 import (
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
@@ -20,10 +20,10 @@ func TestWhichBackupIsNewerByLineage(t *testing.T) {
 		one.Lineage = l
 		return one
 	}
-	snapshot := func(cluster uint64, l *lineage.Lineage, revision int64) *backup.Backup {
-		return &backup.Backup{Cluster: cluster, Revision: revision, Point: l.Point()}
+	snapshot := func(cluster uint64, l *lineage.Lineage, revision int64) *destination.Snapshot {
+		return &destination.Snapshot{Cluster: cluster, Revision: revision, Point: l.Point()}
 	}
-	accepted := func(b *backup.Backup) *backup.Backup { b.Mark = backup.Accepted; return b }
+	accepted := func(b *destination.Snapshot) *destination.Snapshot { b.Mark = destination.Accepted; return b }
 	// The member forked from the lost history at revision 10, and has revision 50.
 	copied := wrote(new(lineage.Lineage), 1, 1, 10)
 	lost, own := wrote(copied, 2, 10, 20), wrote(copied, 3, 10, 50)
@@ -33,7 +33,7 @@ func TestWhichBackupIsNewerByLineage(t *testing.T) {
 	// wantTimeline is the number of the newer timeline, or 0.
 	for name, c := range map[string]struct {
 		all          timelines
-		snapshot     *backup.Backup
+		snapshot     *destination.Snapshot
 		wantTimeline int64
 		wantSnapshot bool
 	}{
@@ -59,7 +59,7 @@ func TestWhichBackupIsNewerByLineage(t *testing.T) {
 			s = &archive.StoreBackup{Timelines: c.all}
 		}
 		var got int64
-		var snapshots []backup.Backup
+		var snapshots []destination.Snapshot
 		if c.snapshot != nil {
 			snapshots = append(snapshots, *c.snapshot)
 		}

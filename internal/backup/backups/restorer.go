@@ -10,7 +10,6 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
@@ -47,7 +46,7 @@ type Restorer struct {
 	remedies *restore.Remedies
 	place    destination.Destination
 
-	backups    backup.Target // nil until the first listing
+	backups    destination.Target // nil until the first listing
 	identities []age.Identity
 	logger     *slog.Logger
 
@@ -146,8 +145,8 @@ func (r *Restorer) listBackup(ctx context.Context) (_ *archive.StoreBackup, err 
 
 // newestSnapshot returns the last snapshot by time, unless its cluster has an unmarked one with a higher revision. The clock was
 // behind when that one was made.
-func newestSnapshot(all []backup.Backup) backup.Backup {
-	backup.Sort(all)
+func newestSnapshot(all []destination.Snapshot) destination.Snapshot {
+	destination.SortSnapshots(all)
 	newest := all[len(all)-1]
 	for _, b := range all {
 		if b.Cluster == newest.Cluster && b.Mark == "" && b.Revision > newest.Revision {
@@ -169,7 +168,7 @@ func (e unreadableError) Unwrap() error { return e.error }
 // onlySnapshotsError means that a place has snapshots, but no continuous backup.
 type onlySnapshotsError struct {
 	place  string
-	newest backup.Backup
+	newest destination.Snapshot
 }
 
 func (e *onlySnapshotsError) Error() string {
@@ -183,7 +182,7 @@ func (r *Restorer) Restore(ctx context.Context, report func(string)) error {
 		return err
 	}
 	reached, err := source.ReachedIn(ctx, r.catalog)
-	if err != nil && !errors.Is(err, backup.ErrForbidden) { // the restore warns of that
+	if err != nil && !errors.Is(err, destination.ErrForbidden) { // the restore warns of that
 		return postponed{err}
 	}
 	ctx = restore.Patiently(ctx, r.logger)

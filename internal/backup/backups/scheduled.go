@@ -15,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/etcdfile"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
@@ -26,7 +27,7 @@ import (
 type scheduled struct {
 	set      *Set
 	schedule backup.Schedule
-	target   backup.Target
+	target   destination.Target
 
 	// attach sets these fields.
 	log      store.Log
@@ -105,7 +106,7 @@ func (s *scheduled) state() *usagepb.BackupState {
 
 func (s *scheduled) runnerOptions() backup.Options {
 	f, snapshots := s.set.flags, s.store.Snapshots
-	places := backup.Places{Snapshots: snapshots.Dir(), Backups: f.BackupDestination().Dir(), Stores: dataDirs(f)}
+	places := destination.Places{Snapshots: snapshots.Dir(), Backups: f.BackupDestination().Dir(), Stores: dataDirs(f)}
 	return backup.Options{
 		Source: func(ctx context.Context) (*backup.Snapshot, error) {
 			release, err := s.awaitSnapshotSlot(ctx) // the backups of all stores are due at once
@@ -187,7 +188,7 @@ func verifyBackupHash(r io.Reader) error {
 
 // checkRoom checks that there is space for a snapshot, and for its copy in a backup directory. Scheduled backups run unattended,
 // so they must not fill a disk that the store may need.
-func (s *scheduled) checkRoom(ctx context.Context, places backup.Places) error {
+func (s *scheduled) checkRoom(ctx context.Context, places destination.Places) error {
 	size, err := s.snapshotSize(ctx)
 	if err != nil {
 		return err

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/cluster"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
@@ -37,14 +38,14 @@ func TestEverybodyFindsTheSameLoss(t *testing.T) {
 
 	for name, c := range map[string]struct {
 		store, snapshot backup.State
-		mark            backup.Mark
+		mark            destination.Mark
 		older           timelines
 		lacked          bool
 	}{
 		"its own past":           {store: store, snapshot: state(copied, 10), older: timelines{timeline(1, state(copied, 10))}},
 		"a lost snapshot":        {store: store, snapshot: state(lost, 20), lacked: true},
-		"it is accepted":         {store: store, snapshot: state(lost, 20), mark: backup.Accepted},
-		"its writes are back":    {store: state(further, 30), snapshot: state(lost, 20), mark: backup.Buried},
+		"it is accepted":         {store: store, snapshot: state(lost, 20), mark: destination.Accepted},
+		"its writes are back":    {store: state(further, 30), snapshot: state(lost, 20), mark: destination.Buried},
 		"a lost timeline":        {store: store, snapshot: store, older: timelines{timeline(1, state(lost, 20))}, lacked: true},
 		"that one is accepted":   {store: store, snapshot: store, older: timelines{givenUp(timeline(1, state(lost, 20)))}},
 		"a restore gave them up": {store: state(copied.Restore(raised).Waive(lost.Point()), raised), snapshot: state(lost, 20)},
@@ -57,16 +58,16 @@ func TestEverybodyFindsTheSameLoss(t *testing.T) {
 		"a restored copy with a new cluster ID": {store: store, snapshot: drill, lacked: true},
 		"no lineage, and a lower revision":      {store: state(nil, 50), snapshot: state(nil, 20)},
 		"no lineage, and a higher revision":     {store: state(nil, 50), snapshot: state(nil, 51), lacked: true},
-		"no lineage, and a mark":                {store: state(nil, 50), snapshot: state(nil, 20), mark: backup.Buried, lacked: true},
-		"a raise after that mark":               {store: state(nil, raised), snapshot: state(nil, 20), mark: backup.Buried, lacked: true},
+		"no lineage, and a mark":                {store: state(nil, 50), snapshot: state(nil, 20), mark: destination.Buried, lacked: true},
+		"a raise after that mark":               {store: state(nil, raised), snapshot: state(nil, 20), mark: destination.Buried, lacked: true},
 	} {
-		ctx, dir := t.Context(), backup.NewWriteDir(t.TempDir())
+		ctx, dir := t.Context(), destination.NewWriteDir(t.TempDir())
 		maker := &backup.Maker{Target: dir, Cluster: c.snapshot.Cluster, Now: time.Now}
 		content := io.NopCloser(strings.NewReader("x"))
 		made, err := maker.Make(ctx, &backup.Snapshot{ReadCloser: content, Size: 1, Revision: c.snapshot.Revision, Lineage: c.snapshot.Lineage})
 		assert.OK(t, err)
 		if c.mark != "" {
-			assert.OK(t, backup.PutMark(ctx, dir, made.Backup, c.mark))
+			assert.OK(t, destination.PutMark(ctx, dir, made.Snapshot, c.mark))
 		}
 		snapshots, err := dir.List(ctx)
 		assert.OK(t, err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -40,24 +41,24 @@ func (s *scheduled) recall(ctx context.Context) (store.Evidence, error) {
 		return nil, err
 	}
 	// A store with writes should find a snapshot of an earlier run. This run's first snapshot can precede the listing, and does not count.
-	earlier := func(b backup.Backup) bool { return b.Time.UnixMilli() < s.loadedAt.UnixMilli() }
+	earlier := func(b destination.Snapshot) bool { return b.Time.UnixMilli() < s.loadedAt.UnixMilli() }
 	s.mayBeUnmounted.Store(s.loaded > 1 && !slices.ContainsFunc(all, earlier))
 
 	// A snapshot without a lineage is left to learnOfBuried, unless it has a mark. Only its revision shows that the store lacks it, and
 	// a raise would hide that before the mark is written.
 	listed := s.store.Data.Index()
-	all = slices.DeleteFunc(all, func(b backup.Backup) bool {
+	all = slices.DeleteFunc(all, func(b destination.Snapshot) bool {
 		found := writesOf(b, listed)
 		lineageTells := listed.Lineage().Related(b.Point) || found.Proven() || found == standing.Waived || found == standing.Buried
 		return b.Cluster != s.store.ClusterID() || b.Mark == "" && !lineageTells
 	})
-	slices.SortFunc(all, func(a, b backup.Backup) int { return cmp.Compare(b.Revision, a.Revision) })
+	slices.SortFunc(all, func(a, b destination.Snapshot) int { return cmp.Compare(b.Revision, a.Revision) })
 
 	// One lineage is enough to tell whether only settings are lost: that of the furthest snapshot that seems lost.
 	var theirs *lineage.Lineage
-	furthest := slices.IndexFunc(all, func(b backup.Backup) bool { return writesOf(b, listed) == standing.Buried })
+	furthest := slices.IndexFunc(all, func(b destination.Snapshot) bool { return writesOf(b, listed) == standing.Buried })
 	if furthest >= 0 {
-		theirs, _ = backup.ReadLineage(ctx, s.target, all[furthest]) // without it the snapshot's point decides
+		theirs, _ = destination.ReadLineage(ctx, s.target, all[furthest]) // without it the snapshot's point decides
 	}
 	return func(_ context.Context, ix *mvcc.Index) (histories []store.History) {
 		own, last := ix.Lineage(), lastOwn(all, earlier, ix)
@@ -79,7 +80,7 @@ func (s *scheduled) recall(ctx context.Context) (store.Evidence, error) {
 }
 
 // lastOwn returns the time of the last earlier snapshot that is of the store's own history, or zero.
-func lastOwn(all []backup.Backup, earlier func(backup.Backup) bool, ix *mvcc.Index) (last time.Time) {
+func lastOwn(all []destination.Snapshot, earlier func(destination.Snapshot) bool, ix *mvcc.Index) (last time.Time) {
 	for _, x := range all {
 		if earlier(x) && x.Time.After(last) && x.Revision <= ix.Rev && writesOf(x, ix).Proven() {
 			last = x.Time
@@ -89,11 +90,11 @@ func lastOwn(all []backup.Backup, earlier func(backup.Backup) bool, ix *mvcc.Ind
 }
 
 // writesOf returns how a snapshot would stand without its mark. Clients have seen its revisions, even if their loss is accepted.
-func writesOf(b backup.Backup, ix *mvcc.Index) standing.Standing {
+func writesOf(b destination.Snapshot, ix *mvcc.Index) standing.Standing {
 	return standing.OfOne(standing.Reference{Revision: ix.Rev, Lineage: ix.Lineage()}, standing.Copy{Revision: b.Revision, Point: b.Point})
 }
 
-func historyOf(b backup.Backup) store.History {
+func historyOf(b destination.Snapshot) store.History {
 	return store.History{Name: "the snapshot " + b.Name(), Revision: b.Revision}
 }
 

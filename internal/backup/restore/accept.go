@@ -11,25 +11,26 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/backup/standing"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // SnapshotsToAccept returns the snapshots whose writes are given up with the named one: those that led up to it, and then itself.
-func SnapshotsToAccept(ctx context.Context, target backup.Target, name string) ([]backup.Backup, error) {
+func SnapshotsToAccept(ctx context.Context, target destination.Target, name string) ([]destination.Snapshot, error) {
 	all, err := target.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	i := slices.IndexFunc(all, func(b backup.Backup) bool { return b.Name() == name })
+	i := slices.IndexFunc(all, func(b destination.Snapshot) bool { return b.Name() == name })
 	if i < 0 {
 		return nil, fmt.Errorf("%s has no snapshot %q: keelson backup list shows the names", target, name)
 	}
 	last := all[i]
-	l, err := backup.ReadLineage(ctx, target, last)
+	l, err := destination.ReadLineage(ctx, target, last)
 	if err != nil {
 		return nil, err
 	}
-	var earlier []backup.Backup
-	for i, found := range last.Standings(l, all) {
+	var earlier []destination.Snapshot
+	for i, found := range backup.StandingsTo(last, l, all) {
 		if b := all[i]; b != last && leadsTo(b, last, found) {
 			earlier = append(earlier, b)
 		}
@@ -38,12 +39,12 @@ func SnapshotsToAccept(ctx context.Context, target backup.Target, name string) (
 }
 
 // AcceptSnapshots gives up the writes of the result of SnapshotsToAccept. By that order, a second run completes an interrupted one.
-func AcceptSnapshots(ctx context.Context, target backup.Target, snapshots []backup.Backup) error {
+func AcceptSnapshots(ctx context.Context, target destination.Target, snapshots []destination.Snapshot) error {
 	for _, b := range snapshots {
-		if b.Mark == backup.Accepted {
+		if b.Mark == destination.Accepted {
 			continue
 		}
-		if err := backup.PutMark(ctx, target, b, backup.Accepted); err != nil {
+		if err := destination.PutMark(ctx, target, b, destination.Accepted); err != nil {
 			return err
 		}
 	}
@@ -51,11 +52,11 @@ func AcceptSnapshots(ctx context.Context, target backup.Target, snapshots []back
 }
 
 // leadsTo reports whether b is an earlier snapshot of the same stretch of history as last. found is how b stands to last.
-func leadsTo(b, last backup.Backup, found standing.Standing) bool {
+func leadsTo(b, last destination.Snapshot, found standing.Standing) bool {
 	if b.Cluster != last.Cluster || b.Mark != last.Mark {
 		return false
 	}
-	buried := last.Mark == backup.Buried
+	buried := last.Mark == destination.Buried
 	switch found {
 	case standing.Held:
 		return buried || b.Revision <= last.Revision

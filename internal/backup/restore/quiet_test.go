@@ -4,15 +4,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // listedStore returns a place, and the listing of its only store.
-func listedStore(t *testing.T) (backup.Target, *archive.StoreBackup) {
-	place := backup.NewWriteDir(t.TempDir())
+func listedStore(t *testing.T) (destination.Target, *archive.StoreBackup) {
+	place := destination.NewWriteDir(t.TempDir())
 	claim := &archive.Object{Store: 1, Timeline: archive.TimelineID{Number: 1}, Kind: archive.KindClaim, Number: 1, Reason: archive.First}
 	assert.OK(t, place.PutObject(t.Context(), claim.Name(), archive.Encode(claim, nil)))
 	catalog, err := archive.List(t.Context(), place)

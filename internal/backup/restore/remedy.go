@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/server/remedy"
@@ -27,7 +27,7 @@ func acceptWords(o *config.Options, flags ...string) remedy.Words {
 }
 
 // SnapshotStep returns the step that makes the data of an empty server from a snapshot in its place.
-func SnapshotStep(o *config.Options, b backup.Backup) remedy.Step {
+func SnapshotStep(o *config.Options, b destination.Snapshot) remedy.Step {
 	return remedy.Run("restore that snapshot", slices.Concat([]string{"keelson", "restore"}, snapshotFlags(o, b), serverFlags(o))...)
 }
 
@@ -41,7 +41,7 @@ func timelineFlags(store archive.StoreID, timeline archive.TimelineID) []string 
 	return []string{"--backup-store=" + store.String(), "--timeline=" + timeline.String()}
 }
 
-func snapshotFlags(o *config.Options, b backup.Backup) []string {
+func snapshotFlags(o *config.Options, b destination.Snapshot) []string {
 	flags := o.BackupDestination().FileFlags(b.Name())
 	if b.Encrypted {
 		flags = append(flags, identityFlags(o)...)
@@ -110,7 +110,7 @@ const (
 )
 
 // Snapshot returns the plan for a buried snapshot.
-func (r Remedies) Snapshot(b backup.Backup) remedy.Plan {
+func (r Remedies) Snapshot(b destination.Snapshot) remedy.Plan {
 	plan := r.buried(snapshotFlags(r.Flags, b), "--snapshot="+b.Name())
 	back := plan[1].Steps
 	back[len(back)-1].Note = "The status may then ask you to give up the snapshots of the replaced store"

@@ -10,10 +10,10 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/drivers/datadir"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/etcdtest"
@@ -51,7 +51,7 @@ func newBackup(t *testing.T) (b restore.Request, object string) {
 	assert.OK(t, s.Stop())
 	store := nt.AwaitBackup(t, place, rev)
 	logs := store.Timelines[0].Logs
-	listed, err := archive.List(t.Context(), returning{backup.NewReadDir(place)})
+	listed, err := archive.List(t.Context(), returning{destination.NewReadDir(place)})
 	assert.OK(t, err)
 	from, err := source.FromListing(listed, source.Options{})
 	assert.OK(t, err)
@@ -99,11 +99,11 @@ func TestObjectVanishesDuringRestore(t *testing.T) {
 
 // returning is a place in which an object with the suffix .away comes back when a moment is opened. Reads of the large value
 // do not bring it back, because the reader may try more than once.
-type returning struct{ *backup.Dir }
+type returning struct{ *destination.Directory }
 
 func (p returning) ReadObject(ctx context.Context, name string, offset, length int64) ([]byte, error) {
 	if length < largeValue {
 		_ = os.Rename(p.String()+name+".away", p.String()+name)
 	}
-	return p.Dir.ReadObject(ctx, name, offset, length)
+	return p.Directory.ReadObject(ctx, name, offset, length)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/standing"
 	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // continuous is the kind of a continuous backup.
@@ -97,13 +98,13 @@ func (c *continuous) close() error { return nil }
 type NewerSnapshotError struct {
 	// Place is the path or URL of the folder, with its slash.
 	Place    string
-	Snapshot backup.Backup
+	Snapshot destination.Snapshot
 	// Timeline has the newest moment of the continuous backup.
 	Timeline *archive.Timeline
 }
 
 func (e *NewerSnapshotError) Error() string {
-	if e.Snapshot.Mark == backup.Buried || e.Snapshot.Revision <= e.Timeline.Head().Last.Revision {
+	if e.Snapshot.Mark == destination.Buried || e.Snapshot.Revision <= e.Timeline.Head().Last.Revision {
 		return fmt.Sprintf("the store was rolled back: its timeline %s reaches %s, but lacks the writes of the snapshot %s%s",
 			e.Timeline.ID, e.Timeline.Head().Last, e.Place, e.Snapshot.Name())
 	}
@@ -132,7 +133,7 @@ func (c *continuous) checkNewest(ctx context.Context) error {
 	}
 	all, err := Snapshots(ctx, c.listed.Place())
 	switch {
-	case errors.Is(err, backup.ErrForbidden):
+	case errors.Is(err, destination.ErrForbidden):
 		c.notes = []string{fmt.Sprintf("A snapshot may be newer than the continuous backup. These credentials cannot %v.", err)}
 	case err != nil:
 		return fmt.Errorf("look for newer snapshots: %w", err)
@@ -153,7 +154,7 @@ func (c *continuous) checkNewest(ctx context.Context) error {
 }
 
 // standings returns how each snapshot stands to the end of a timeline.
-func (c *continuous) standings(t *archive.Timeline, snapshots []backup.Backup) []standing.Standing {
+func (c *continuous) standings(t *archive.Timeline, snapshots []destination.Snapshot) []standing.Standing {
 	var others []standing.Copy
 	for _, store := range c.listed.Stores {
 		if store.ID == c.store.ID {
@@ -165,7 +166,7 @@ func (c *continuous) standings(t *archive.Timeline, snapshots []backup.Backup) [
 		}
 	}
 	for _, b := range snapshots {
-		others = append(others, b.Copy())
+		others = append(others, backup.CopyOf(b))
 	}
 	all := c.store.Standings(t, others...)
 	return all[len(all)-len(snapshots):]

@@ -31,7 +31,7 @@ type snapshot struct {
 // FromFile returns an open snapshot as a source. Source.Close closes the file.
 func FromFile(file *etcdfile.File, name string) *Source {
 	m, s := file.Meta(), &snapshot{name: name, file: file}
-	if b, ok := backup.Parse(path.Base(name)); ok && b.Revision == m.Revision {
+	if b, ok := destination.ParseSnapshotName(path.Base(name)); ok && b.Revision == m.Revision {
 		s.taken = b.Time
 	}
 	first := max(m.Compact, 0)
@@ -68,7 +68,7 @@ func findSnapshot(ctx context.Context, o Options) (*Source, error) {
 var ErrWhichSnapshot = errors.New("no snapshot is clearly the newest")
 
 // BesideCopyError is ErrWhichSnapshot for a snapshot of a restored copy, after which the original store has made another.
-type BesideCopyError struct{ Copy, Later backup.Backup }
+type BesideCopyError struct{ Copy, Later destination.Snapshot }
 
 func (e *BesideCopyError) Error() string {
 	return fmt.Sprintf("%v: %s is of a restored copy, and the store has made %s since", ErrWhichSnapshot, e.Copy.Name(), e.Later.Name())
@@ -77,17 +77,17 @@ func (e *BesideCopyError) Error() string {
 func (e *BesideCopyError) Unwrap() error { return ErrWhichSnapshot }
 
 // ChooseSnapshot returns the snapshot that a restore takes from a sorted listing. With an error it returns the last one, if there is any.
-func ChooseSnapshot(ctx context.Context, place backup.Target, all []backup.Backup) (last backup.Backup, notes []string, _ error) {
-	all = slices.DeleteFunc(slices.Clone(all), func(b backup.Backup) bool { return b.Mark == backup.Accepted })
+func ChooseSnapshot(ctx context.Context, place destination.Target, all []destination.Snapshot) (last destination.Snapshot, notes []string, _ error) {
+	all = slices.DeleteFunc(slices.Clone(all), func(b destination.Snapshot) bool { return b.Mark == destination.Accepted })
 	if len(all) == 0 {
 		return last, nil, fmt.Errorf("%w: the loss of each one was accepted", ErrWhichSnapshot)
 	}
 	last = lastOf(all)
-	l, err := backup.ReadLineage(ctx, place, last)
+	l, err := destination.ReadLineage(ctx, place, last)
 	if err != nil {
 		return last, nil, fmt.Errorf("compare the snapshots: %w", err)
 	}
-	for i, found := range last.Standings(l, all) {
+	for i, found := range backup.StandingsTo(last, l, all) {
 		b := all[i]
 		related := l.Related(b.Point)
 		restoreBetween := b.Point.Restored != last.Point.Restored
@@ -110,13 +110,13 @@ func ChooseSnapshot(ctx context.Context, place backup.Target, all []backup.Backu
 
 // lastOf takes snapshots in the order of their dates. A clock may have been wrong, so the lineage decides as far as it can.
 // It has no root before the first write, and in a snapshot of an older release.
-func lastOf(all []backup.Backup) backup.Backup {
+func lastOf(all []destination.Snapshot) destination.Snapshot {
 	last := all[len(all)-1]
-	rooted := slices.DeleteFunc(slices.Clone(all), func(b backup.Backup) bool { return b.Point.Root == 0 })
-	if len(rooted) == 0 || slices.ContainsFunc(rooted, func(b backup.Backup) bool { return b.Point.Root != rooted[0].Point.Root }) {
+	rooted := slices.DeleteFunc(slices.Clone(all), func(b destination.Snapshot) bool { return b.Point.Root == 0 })
+	if len(rooted) == 0 || slices.ContainsFunc(rooted, func(b destination.Snapshot) bool { return b.Point.Root != rooted[0].Point.Root }) {
 		return last
 	}
-	slices.SortStableFunc(rooted, func(a, b backup.Backup) int { return lineage.Order(a.Point, b.Point) })
+	slices.SortStableFunc(rooted, func(a, b destination.Snapshot) int { return lineage.Order(a.Point, b.Point) })
 	newest := rooted[len(rooted)-1]
 	lastIsOrdered := last.Point.Root != 0
 	lastIsBeforeFirstWrite := last.Point.Known && newest.Revision > last.Revision
@@ -127,7 +127,7 @@ func lastOf(all []backup.Backup) backup.Backup {
 }
 
 // newestSnapshot opens the last of a place's snapshots, which are sorted.
-func newestSnapshot(ctx context.Context, place backup.Target, all []backup.Backup, o Options) (*Source, error) {
+func newestSnapshot(ctx context.Context, place destination.Target, all []destination.Snapshot, o Options) (*Source, error) {
 	last, notes, err := ChooseSnapshot(ctx, place, all)
 	if err != nil {
 		return nil, err
@@ -236,7 +236,7 @@ func HistoriesIn(ctx context.Context, listed *archive.Catalog) (found []History,
 
 // ContinuousEncrypted reports whether a place has an encrypted continuous backup. Those of other stores count only if the given store,
 // which may be 0, has none.
-func ContinuousEncrypted(ctx context.Context, place backup.Target, own archive.StoreID) (bool, error) {
+func ContinuousEncrypted(ctx context.Context, place destination.Target, own archive.StoreID) (bool, error) {
 	switch catalog, err := archive.List(ctx, place); {
 	case err != nil:
 		return false, err
@@ -247,7 +247,7 @@ func ContinuousEncrypted(ctx context.Context, place backup.Target, own archive.S
 	}
 }
 
-func snapshotHistories(ctx context.Context, place backup.Target) (found []History, _ error) {
+func snapshotHistories(ctx context.Context, place destination.Target) (found []History, _ error) {
 	snapshots, err := Snapshots(ctx, place)
 	for _, b := range snapshots {
 		found = append(found, History{Name: "the snapshot " + b.Name(), Began: b.Revision, Reached: b.Revision, Points: []lineage.Point{b.Point}})
@@ -316,7 +316,7 @@ func (s *Source) notePassedOver(l *lineage.Lineage) {
 
 // isScheduled reports whether a file has the name of a scheduled snapshot. It may have been packed since.
 func isScheduled(name string) bool {
-	_, ok := backup.Parse(strings.TrimSuffix(path.Base(name), ".gz"))
+	_, ok := destination.ParseSnapshotName(strings.TrimSuffix(path.Base(name), ".gz"))
 	return ok
 }
 
@@ -339,16 +339,16 @@ func listHistories(ctx context.Context, o Options) ([]History, error) {
 const damageFolder = "keelson-damaged-v1/"
 
 // DamageMark returns the name of the file that marks a snapshot as damaged.
-func DamageMark(b backup.Backup) string {
+func DamageMark(b destination.Snapshot) string {
 	return fmt.Sprintf("%s%016x", damageFolder, xxhash.Sum64String(b.Name()))
 }
 
 // AcceptedDamageMark returns the name of the file which says that an operator has accepted the damage of a snapshot.
-func AcceptedDamageMark(b backup.Backup) string { return DamageMark(b) + "-excused" }
+func AcceptedDamageMark(b destination.Snapshot) string { return DamageMark(b) + "-excused" }
 
 // DamageMarks returns the names of the marks in a place.
-func DamageMarks(ctx context.Context, place backup.Target) (map[string]bool, error) {
+func DamageMarks(ctx context.Context, place destination.Target) (map[string]bool, error) {
 	marks := map[string]bool{}
-	err := backup.ListObjects(ctx, place, damageFolder, func(name string, _ int64) { marks[name] = true })
+	err := destination.ListObjects(ctx, place, damageFolder, func(name string, _ int64) { marks[name] = true })
 	return marks, err
 }

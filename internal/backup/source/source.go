@@ -36,7 +36,6 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/drivers/datadir"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/destination"
@@ -279,7 +278,7 @@ func IsBackup(name string) bool {
 	}
 	entries, _ := os.ReadDir(name) // what cannot be read has no backups
 	return slices.ContainsFunc(entries, func(e os.DirEntry) bool {
-		_, isSnapshot := backup.Parse(e.Name())
+		_, isSnapshot := destination.ParseSnapshotName(e.Name())
 		return isSnapshot || e.Name() == "continuous"
 	})
 }
@@ -290,7 +289,7 @@ func findInBucket(ctx context.Context, d destination.Destination, o Options) (*S
 	if key == "" {
 		return findInPlace(ctx, o)
 	}
-	if _, isSnapshot := backup.Parse(path.Base(key)); isSnapshot {
+	if _, isSnapshot := destination.ParseSnapshotName(path.Base(key)); isSnapshot {
 		return findSnapshot(ctx, o)
 	}
 	bucket, err := whole.Open()
@@ -364,7 +363,7 @@ func stat(name string) (fs.FileInfo, error) {
 }
 
 // OpenPlace returns the place o.Name. It creates no directory. Reads from a bucket outlast an outage.
-func OpenPlace(o Options) (backup.Target, error) {
+func OpenPlace(o Options) (destination.Target, error) {
 	d, err := o.at()
 	if err != nil {
 		return nil, err
@@ -373,9 +372,9 @@ func OpenPlace(o Options) (backup.Target, error) {
 }
 
 // OpenPlaceOf returns the place that the source o.Name is, or in which a server has put it as a snapshot. It returns nil for another file.
-func OpenPlaceOf(o Options) (backup.Target, error) {
+func OpenPlaceOf(o Options) (destination.Target, error) {
 	folder, file := path.Split(o.Name)
-	if _, isSnapshot := backup.Parse(file); isSnapshot {
+	if _, isSnapshot := destination.ParseSnapshotName(file); isSnapshot {
 		o.Name = cmp.Or(folder, ".")
 	}
 	if !IsBackup(o.Name) {
@@ -385,11 +384,11 @@ func OpenPlaceOf(o Options) (backup.Target, error) {
 }
 
 // Snapshots lists the snapshots of a place, the oldest first. A missing directory has none.
-func Snapshots(ctx context.Context, place backup.Target) ([]backup.Backup, error) {
+func Snapshots(ctx context.Context, place destination.Target) ([]destination.Snapshot, error) {
 	all, err := place.List(ctx)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("list the snapshots: %w", err)
 	}
-	backup.Sort(all)
+	destination.SortSnapshots(all)
 	return all, nil
 }

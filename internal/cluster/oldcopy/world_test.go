@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 )
 
@@ -113,7 +113,7 @@ func (o object) beginsAnew(h *history) bool {
 
 // place is a bucket in memory. Only one goroutine creates objects, and none reads meanwhile.
 type place struct {
-	backup.Target
+	destination.Target
 	objects []object
 	writer  object
 }
@@ -135,7 +135,7 @@ func (p *place) ReadSmallObject(_ context.Context, name string, _ int64) ([]byte
 	return nil, fs.ErrNotExist
 }
 
-func (p *place) ScanObjects(_ context.Context, _ string, begin func() backup.Visitor) error {
+func (p *place) ScanObjects(_ context.Context, _ string, begin func() destination.Visitor) error {
 	visit := begin()
 	for _, o := range p.objects {
 		visit(o.name, 0)

@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 )
 
@@ -48,7 +48,7 @@ func excerptName(e *trust.Excerpt) string { return excerptFolder + e.ID() + exce
 type Excerpts = []*trust.Excerpt
 
 // ReadExcerpts returns the excerpts in a place. With an error it still returns those that it could read.
-func ReadExcerpts(ctx context.Context, place backup.Target) (Excerpts, error) {
+func ReadExcerpts(ctx context.Context, place destination.Target) (Excerpts, error) {
 	all, err := readExcerpts(ctx, place)
 	if errors.As(err, new(*damagedExcerpt)) {
 		err = fmt.Errorf("%w: put an intact copy there, or remove the file", err)
@@ -57,7 +57,7 @@ func ReadExcerpts(ctx context.Context, place backup.Target) (Excerpts, error) {
 }
 
 // readExcerpts gives no advice, because the keeper has a plan.
-func readExcerpts(ctx context.Context, place backup.Target) (all Excerpts, err error) {
+func readExcerpts(ctx context.Context, place destination.Target) (all Excerpts, err error) {
 	for range listings {
 		if all, err = readExcerptsOnce(ctx, place); !errors.Is(err, fs.ErrNotExist) {
 			break
@@ -66,9 +66,9 @@ func readExcerpts(ctx context.Context, place backup.Target) (all Excerpts, err e
 	return all, err
 }
 
-func readExcerptsOnce(ctx context.Context, place backup.Target) (all Excerpts, _ error) {
+func readExcerptsOnce(ctx context.Context, place destination.Target) (all Excerpts, _ error) {
 	var names []string
-	err := backup.ListObjects(ctx, place, excerptFolder, func(name string, _ int64) {
+	err := destination.ListObjects(ctx, place, excerptFolder, func(name string, _ int64) {
 		if strings.HasSuffix(name, excerptSuffix) {
 			names = append(names, name)
 		}

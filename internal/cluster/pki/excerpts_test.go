@@ -8,21 +8,21 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
 // slowPlace has one object, and delays each listing. It refuses writes.
 type slowPlace struct {
-	backup.Target
+	destination.Target
 	delay time.Duration
 	text  []byte
 }
 
-func (p slowPlace) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+func (p slowPlace) ScanObjects(ctx context.Context, prefix string, begin func() destination.Visitor) error {
 	visit := begin()
 	if wait.Sleep(ctx, p.delay) {
 		visit(prefix+"x.json", 0)

@@ -13,11 +13,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/remedy"
@@ -38,7 +38,7 @@ type KeeperOptions struct {
 	// Witness is set if two machines make a pair.
 	Witness bool
 	// Backup is the destination of the server's backups, or nil.
-	Backup backup.Target
+	Backup destination.Target
 	// Settings returns what a newcomer takes over from this server.
 	Settings func() ([]byte, error)
 	// Describe answers a Question. Optional.

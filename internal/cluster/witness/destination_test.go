@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
 	"github.com/keelson-io/keelson/internal/destination"
@@ -28,9 +27,9 @@ func TestWitnessBesideBackups(t *testing.T) {
 		l, server := bubble.Listen(t, "127.0.0.1:0"), &http.Server{Handler: simbucket.New("backups")}
 		go server.Serve(l)
 		defer server.Close()
-		client, err := backup.OpenS3(backup.S3Options{
+		client, err := destination.OpenS3(destination.S3Options{
 			Bucket: "backups", Prefix: "p", Machine: bubble.Machine(t),
-			Endpoint: "http://" + l.Addr().String(), Credentials: backup.StaticKeys("id", "secret", ""),
+			Endpoint: "http://" + l.Addr().String(), Credentials: destination.StaticKeys("id", "secret", ""),
 		})
 		check(err)
 		const name = "witness-v1/0000000000000001/pact/1"

@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 const (
@@ -172,7 +172,7 @@ func createAtOnce(ctx context.Context, p *Place, name string) (results [racers]e
 	begun.Add(racers)
 	for i := range results {
 		hasBegun := sync.OnceFunc(begun.Done)
-		held := backup.WithUploadDelay(ctx, func() {
+		held := destination.WithUploadDelay(ctx, func() {
 			hasBegun()
 			<-release
 		})

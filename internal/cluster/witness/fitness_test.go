@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -26,7 +26,7 @@ const (
 
 // server is a bucket in memory.
 type server struct {
-	backup.Target
+	destination.Target
 	habit   string
 	objects sync.Map
 }
@@ -37,7 +37,7 @@ func (s *server) CreateObject(ctx context.Context, name string, data []byte) err
 	if _, taken := s.objects.Load(name); taken && s.habit != overwrites {
 		return fs.ErrExist
 	}
-	data, _ = io.ReadAll(backup.DelayedBody(ctx, bytes.NewReader(data)))
+	data, _ = io.ReadAll(destination.DelayedBody(ctx, bytes.NewReader(data)))
 	if _, taken := s.objects.LoadOrStore(name, data); !taken {
 		return nil
 	}

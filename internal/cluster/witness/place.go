@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/destination"
 )
 
@@ -19,8 +18,8 @@ const MaxRecord = 4096
 // Its methods return when ctx ends, even if the target does not: a share may hang in the kernel, and a bucket's client while it
 // fetches credentials. A member that waited for those could neither take over nor stop.
 type Place struct {
-	target  backup.Target
-	dir     *backup.Dir // the target, if that is a directory of this machine
+	target  destination.Target
+	dir     *destination.Directory // the target, if that is a directory of this machine
 	running calls
 }
 
@@ -38,12 +37,12 @@ func Open(d destination.Destination) (*Place, error) {
 
 // NewDir returns the place in a directory. It does not access it.
 func NewDir(path string) *Place {
-	dir := backup.NewWriteDir(filepath.Clean(path))
+	dir := destination.NewWriteDir(filepath.Clean(path))
 	return &Place{target: dir, dir: dir, running: newCalls()}
 }
 
 // NewBucket returns the place that a client reaches. It sends no request.
-func NewBucket(client backup.Target) *Place { return &Place{target: client, running: newCalls()} }
+func NewBucket(client destination.Target) *Place { return &Place{target: client, running: newCalls()} }
 
 // String returns the path or the URL.
 func (p *Place) String() string {
@@ -64,7 +63,7 @@ func (p *Place) Make(ctx context.Context) error {
 	return nil
 }
 
-// Create stores an object, unless its name is taken. It has the contract of backup.Target.CreateObject.
+// Create stores an object, unless its name is taken. It has the contract of destination.Target.CreateObject.
 func (p *Place) Create(ctx context.Context, name string, data []byte) error {
 	data = bytes.Clone(data)
 	_, err := run(ctx, p.running, func() (any, error) { return nil, p.target.CreateObject(ctx, name, data) })
@@ -83,7 +82,7 @@ func (p *Place) List(ctx context.Context, folder string) ([]string, error) {
 		if p.dir != nil {
 			return p.dir.ListCreated(folder, func(pact string) bool { return CheckPact(pact) == nil })
 		}
-		err := backup.ListObjects(ctx, p.target, folder, func(name string, _ int64) { names = append(names, strings.TrimPrefix(name, folder)) })
+		err := destination.ListObjects(ctx, p.target, folder, func(name string, _ int64) { names = append(names, strings.TrimPrefix(name, folder)) })
 		return names, err
 	})
 }

@@ -6,7 +6,7 @@
 // A record is a line of JSON under the name witness-v1/CLUSTER/PACT/NUMBER. CLUSTER is 16 hex digits. The objects
 // witness-v1/probe and witness-v1/races/ID serve only to test the place. Nothing is ever changed or removed.
 // A record's field "order" has a version of its own. Release 0.5 ignores the field, and this release ignores a version that it does not know.
-// internal/backup/dir_create.go says how an object lies in a directory.
+// internal/destination/dir_create.go says how an object lies in a directory.
 package witness
 
 import (

@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/cluster/oldcopy"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
@@ -70,7 +70,7 @@ func TestPactIsNoPath(t *testing.T) {
 
 // overwriting stores every object, and then returns its answer.
 type overwriting struct {
-	backup.Target
+	destination.Target
 	answer error
 	data   []byte
 }
@@ -112,7 +112,7 @@ func TestPactsOfOneCluster(t *testing.T) {
 	isNewest := func(p oldcopy.Pact) bool {
 		return reflect.DeepEqual(p, oldcopy.Pact{ID: last, Known: true, Begin: newest})
 	}
-	for _, place := range []*Place{NewDir(t.TempDir()), NewBucket(backup.NewWriteDir(t.TempDir()))} {
+	for _, place := range []*Place{NewDir(t.TempDir()), NewBucket(destination.NewWriteDir(t.TempDir()))} {
 		w := Witness{Place: place, Cluster: 7, Stage: oldcopy.Stage{At: newest.At}}
 		for range 2 * sampledPacts {
 			pact, err := w.Begin(t.Context())
@@ -205,7 +205,7 @@ func TestRecordsOfOtherReleases(t *testing.T) {
 
 // hangingBucket never answers a read of one pact.
 type hangingBucket struct {
-	backup.Target
+	destination.Target
 	pact    string
 	release <-chan struct{}
 }

@@ -29,10 +29,10 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/damage"
 	"github.com/keelson-io/keelson/drivers/datadir"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog"
@@ -49,7 +49,7 @@ const (
 // Options say where a Healer finds values, and where it notes damage. All fields are optional.
 type Options struct {
 	// Place has the store's continuous backup. Identities returns its secret keys.
-	Place      backup.Target
+	Place      destination.Target
 	Identities func() ([]age.Identity, error)
 	// SourceFlags lead keelson backup heal to the server's backups of either kind. Encrypted is set if it needs a key too.
 	SourceFlags []string

@@ -14,8 +14,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/reason"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/test/kit/simtime"
@@ -23,7 +23,7 @@ import (
 
 // hangingPlace counts its listings, and answers none.
 type hangingPlace struct {
-	backup.Target
+	destination.Target
 	listings atomic.Int64
 }
 

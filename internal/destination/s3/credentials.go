@@ -27,7 +27,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // account finds the credentials for a bucket at an endpoint.
@@ -43,14 +43,14 @@ type provider func(*http.Client) aws.CredentialsProvider
 var errNoKeys = errors.New("it has no aws_access_key_id and aws_secret_access_key")
 
 // source returns the first source that has credentials. It sends no request.
-func (a account) source() (backup.CredentialSource, error) {
+func (a account) source() (destination.CredentialSource, error) {
 	name := fmt.Sprintf("the credentials file %s, profile %s", strings.Join(a.allFiles(), " and "), a.profileName())
 	p, err := a.profile()
 	_, missing := errors.AsType[config.SharedConfigProfileNotExistError](err)
 	// The variables come before the usual files, so those need not have the profile, and may belong to another user.
 	if a.CredentialsFile == "" && (err == nil || missing || errors.Is(err, fs.ErrPermission)) {
 		if keys := a.variables(); keys.HasKeys() {
-			return backup.StaticKeys(keys.AccessKeyID, keys.SecretAccessKey, keys.SessionToken), nil
+			return destination.StaticKeys(keys.AccessKeyID, keys.SecretAccessKey, keys.SessionToken), nil
 		}
 		if file := a.getenv("AWS_WEB_IDENTITY_TOKEN_FILE"); file != "" {
 			role := config.SharedConfig{WebIdentityTokenFile: file, RoleARN: a.getenv("AWS_ROLE_ARN"), RoleSessionName: a.getenv("AWS_ROLE_SESSION_NAME")}
@@ -63,11 +63,11 @@ func (a account) source() (backup.CredentialSource, error) {
 	misnamed := missing && a.getenv("AWS_PROFILE") != "" && len(a.allFiles()) > 0
 	switch {
 	case err == nil:
-		return backup.CredentialSource{Name: name, Get: a.readProfile}, nil
+		return destination.CredentialSource{Name: name, Get: a.readProfile}, nil
 	case misnamed, missing && a.CredentialsFile != "":
-		return backup.CredentialSource{}, fmt.Errorf("backup: %s: it lacks the profile", name)
+		return destination.CredentialSource{}, fmt.Errorf("backup: %s: it lacks the profile", name)
 	case a.CredentialsFile != "", !missing && err != errNoKeys:
-		return backup.CredentialSource{}, fmt.Errorf("backup: %s: %v", name, err)
+		return destination.CredentialSource{}, fmt.Errorf("backup: %s: %v", name, err)
 	}
 	if role := a.containerRole(); role != nil {
 		return role.source("the role of the container"), nil
@@ -77,7 +77,7 @@ func (a account) source() (backup.CredentialSource, error) {
 		source.OfMachine = true
 		return source, nil
 	}
-	return backup.CredentialSource{}, backup.ErrNoCredentials
+	return destination.CredentialSource{}, destination.ErrNoCredentials
 }
 
 // readProfile reads the files again, because they may have been replaced.
@@ -93,8 +93,8 @@ func (a account) readProfile(ctx context.Context, client *http.Client) (credenti
 	return from.get(ctx, client)
 }
 
-func (p provider) source(name string) backup.CredentialSource {
-	return backup.CredentialSource{Name: name, Get: p.get}
+func (p provider) source(name string) destination.CredentialSource {
+	return destination.CredentialSource{Name: name, Get: p.get}
 }
 
 func (p provider) get(ctx context.Context, client *http.Client) (credentials.Value, error) {

@@ -17,7 +17,6 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/config"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
@@ -86,7 +85,7 @@ func mock(t *testing.T) (url string) {
 }
 
 // openAt opens a bucket of another vendor. The mock is also its metadata service, so a broken guard shows as the key MACHINE.
-func openAt(mock, file, variables string) (backup.Target, error) {
+func openAt(mock, file, variables string) (destination.Target, error) {
 	return destination.S3("backups", "").With(destination.Access{
 		S3:     destination.S3Settings{Endpoint: mock, Region: "here", CredentialsFile: file},
 		Getenv: env(variables + " AWS_EC2_METADATA_SERVICE_ENDPOINT=" + mock),
@@ -187,7 +186,7 @@ func TestExportedKeysAreReadBack(t *testing.T) {
 }
 
 func accountAt(t *testing.T, endpoint, variables string) account {
-	u, err := backup.ParseEndpoint(endpoint)
+	u, err := destination.ParseEndpoint(endpoint)
 	assert.OK(t, err)
 	return account{settingsOf(destination.Access{Getenv: env(variables)}), u}
 }
@@ -208,7 +207,7 @@ func TestOnlyAmazonGetsTheRoleOfTheMachine(t *testing.T) {
 	for endpoint, variable := range map[string]string{
 		"https://s3.amazonaws.com.example": "", "https://notamazonaws.com": "", "https://storage.googleapis.com": "", "": "AWS_EC2_METADATA_DISABLED=true",
 	} {
-		if _, err := accountAt(t, endpoint, metadata+" "+variable).source(); !errors.Is(err, backup.ErrNoCredentials) {
+		if _, err := accountAt(t, endpoint, metadata+" "+variable).source(); !errors.Is(err, destination.ErrNoCredentials) {
 			t.Errorf("%q: got %v, want ErrNoCredentials", endpoint, err)
 		}
 	}

@@ -41,7 +41,6 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/config"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/destination"
 )
@@ -57,19 +56,19 @@ func init() {
 	})
 }
 
-func open(d destination.Destination) (backup.Target, error) {
+func open(d destination.Destination) (destination.Target, error) {
 	d = d.Pinned()
 	o := d.S3Options()
-	endpoint, err := backup.ParseEndpoint(o.Endpoint)
+	endpoint, err := destination.ParseEndpoint(o.Endpoint)
 	if err != nil {
 		return nil, err
 	}
 	if o.Credentials, err = (account{settingsOf(d.Access()), endpoint}).source(); err != nil {
 		return nil, err
 	}
-	client, err := backup.OpenS3(o)
+	client, err := destination.OpenS3(o)
 	if err != nil {
-		return nil, err // a nil *backup.S3 would not be a nil Target
+		return nil, err // a nil *destination.S3Client would not be a nil Target
 	}
 	return client, nil
 }

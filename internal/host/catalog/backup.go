@@ -16,8 +16,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 var (
@@ -51,7 +51,7 @@ const maxRecord = 2 << 20
 // Backup is the backup of a catalog.
 type Backup struct {
 	// Place is the host's whole place for backups.
-	Place backup.Target
+	Place destination.Target
 	// Recipients can read the servers' keys. Without any, the keys are left out.
 	Recipients []age.Recipient
 }
@@ -75,7 +75,7 @@ func (b *Backup) History(ctx context.Context, name string) (History, error) {
 
 func (b *Backup) list(ctx context.Context, prefix string) (map[string]History, error) {
 	all, newer := map[string]History{}, false
-	err := backup.ListObjects(ctx, b.Place, prefix, func(name string, _ int64) {
+	err := destination.ListObjects(ctx, b.Place, prefix, func(name string, _ int64) {
 		if r, ok := parseRecord(name); ok {
 			all[r.store] = append(all[r.store], r)
 		}

@@ -7,8 +7,8 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 var first = &Entry{
@@ -37,7 +37,7 @@ func save(t *testing.T, b *Backup, h History, entries ...*Entry) History {
 }
 
 func TestFormat(t *testing.T) {
-	b := &Backup{Place: backup.NewWriteDir(t.TempDir())}
+	b := &Backup{Place: destination.NewWriteDir(t.TempDir())}
 	if got, want := save(t, b, nil, child(first, 1)).Newest(), "catalog/v1/red/00000001.red_a.c58c9e83e23a6408.70306459281a8e0d.none"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
@@ -50,7 +50,7 @@ func TestFormat(t *testing.T) {
 }
 
 func TestHostsSaveAtOnce(t *testing.T) {
-	b, second := &Backup{Place: backup.NewWriteDir(t.TempDir())}, child(first, 1)
+	b, second := &Backup{Place: destination.NewWriteDir(t.TempDir())}, child(first, 1)
 	h := save(t, b, nil, second, first)
 	if e, err := b.Read(t.Context(), h, nil); err != nil || e.Quota != 1 {
 		t.Errorf("got %v, %v, want the descendant", e, err)
@@ -65,7 +65,7 @@ func TestHostsSaveAtOnce(t *testing.T) {
 }
 
 func TestNewRecipientGetsKey(t *testing.T) {
-	b := &Backup{Place: backup.NewWriteDir(t.TempDir())}
+	b := &Backup{Place: destination.NewWriteDir(t.TempDir())}
 	h := save(t, b, nil, first)
 	for range 2 {
 		secret, err := age.GenerateHybridIdentity()

@@ -6,8 +6,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/agetest"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -39,7 +39,7 @@ func TestBackupByVariables(t *testing.T) {
 		name, value, _ := strings.Cut(variable, "=")
 		t.Setenv(name, value)
 	}
-	bucket, err := backup.OpenS3(backup.S3Options{Bucket: "backups", Endpoint: server.URL(), Credentials: backup.StaticKeys(s3.AccessKey, s3.SecretKey, "")})
+	bucket, err := destination.OpenS3(destination.S3Options{Bucket: "backups", Endpoint: server.URL(), Credentials: destination.StaticKeys(s3.AccessKey, s3.SecretKey, "")})
 	assert.OK(t, err)
 	start := func() *process {
 		return spawn(t, launch.Binary(t, "keelson"), "kine", "--endpoint="+kinetest.File(t).Endpoint())

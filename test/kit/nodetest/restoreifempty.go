@@ -8,8 +8,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -24,11 +24,11 @@ func RestoreIfEmptyFlags(place string) []string {
 // AwaitBackup waits until the directory has a whole moment at this revision or later. It returns the store of that moment.
 func AwaitBackup(t *testing.T, place string, revision int64) *archive.StoreBackup {
 	t.Helper()
-	return AwaitBackupIn(t, backup.NewReadDir(place), revision)
+	return AwaitBackupIn(t, destination.NewReadDir(place), revision)
 }
 
 // AwaitBackupIn is like AwaitBackup, for any place.
-func AwaitBackupIn(t *testing.T, place backup.Target, revision int64) (store *archive.StoreBackup) {
+func AwaitBackupIn(t *testing.T, place destination.Target, revision int64) (store *archive.StoreBackup) {
 	t.Helper()
 	await.Until(t, fmt.Sprint("a backup of revision ", revision), func() bool {
 		c, err := archive.List(t.Context(), place)

@@ -8,9 +8,9 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/conformance/history"
 )
 
@@ -28,7 +28,7 @@ type Model interface {
 // Options say what to check.
 type Options struct {
 	// Place has the backup. If it is no *simbucket.Folder, the oldest base that is left counts as the first. Early expiry then goes unnoticed.
-	Place backup.Target
+	Place destination.Target
 	Model Model
 	// Seed chooses the sample.
 	Seed uint64

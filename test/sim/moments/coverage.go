@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/source"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // checkCoverage checks that the backup has every revision that was committed within the retention.
@@ -80,17 +80,17 @@ func isOvertaken(store *archive.StoreBackup, t *archive.Timeline) bool {
 
 // remembering is a place that knows the names and sizes of its removed objects.
 type remembering interface {
-	backup.Target
+	destination.Target
 	Removed() map[string]int64
 }
 
 // withRemoved lists the removed objects too.
 type withRemoved struct{ remembering }
 
-func (p withRemoved) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+func (p withRemoved) ScanObjects(ctx context.Context, prefix string, begin func() destination.Visitor) error {
 	visit := begin()
 	sizes := map[string]int64{}
-	if err := backup.ListObjects(ctx, p.remembering, prefix, func(name string, size int64) { sizes[name] = size }); err != nil {
+	if err := destination.ListObjects(ctx, p.remembering, prefix, func(name string, size int64) { sizes[name] = size }); err != nil {
 		return err
 	}
 	maps.Copy(sizes, p.Removed())

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // Bucket is one bucket, and the http.Handler that serves it. URLs have the bucket's name in the path.
@@ -49,9 +49,9 @@ func (b *Bucket) Names() []string {
 	return slices.Sorted(maps.Keys(b.objects))
 }
 
-// Folder is a direct view of a part of the bucket, without faults or HTTP. It implements backup.Target.
+// Folder is a direct view of a part of the bucket, without faults or HTTP. It implements destination.Target.
 type Folder struct {
-	backup.Target // for the methods that the checks do not call
+	destination.Target // for the methods that the checks do not call
 
 	bucket *Bucket
 	prefix string
@@ -76,7 +76,7 @@ func (f *Folder) PutObject(_ context.Context, name string, data []byte) error {
 }
 
 // List shows no snapshots. The checks read the continuous backup through a Folder, and a newer snapshot must not stop them.
-func (f *Folder) List(context.Context) ([]backup.Backup, error) { return nil, nil }
+func (f *Folder) List(context.Context) ([]destination.Snapshot, error) { return nil, nil }
 
 // ReadObject returns a copy of a part of an object.
 func (f *Folder) ReadObject(_ context.Context, name string, offset, length int64) ([]byte, error) {
@@ -91,7 +91,7 @@ func (f *Folder) ReadObject(_ context.Context, name string, offset, length int64
 }
 
 // ScanObjects visits each object whose name begins with prefix, in order. It shows the objects of one instant.
-func (f *Folder) ScanObjects(_ context.Context, prefix string, begin func() backup.Visitor) error {
+func (f *Folder) ScanObjects(_ context.Context, prefix string, begin func() destination.Visitor) error {
 	visit := begin()
 	f.bucket.mu.Lock()
 	found := f.bucket.entries(f.prefix+prefix, "")

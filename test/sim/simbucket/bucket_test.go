@@ -13,20 +13,20 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 )
 
 // serve returns a bucket, and a real client of its folder "p".
-func serve(t *testing.T) (*Bucket, *backup.S3) {
+func serve(t *testing.T) (*Bucket, *destination.S3Client) {
 	b, l := New("backups"), bubble.Listen(t, "127.0.0.1:0")
 	server := &http.Server{Handler: b}
 	go server.Serve(l)
 	t.Cleanup(func() { server.Close() })
-	client, err := backup.OpenS3(backup.S3Options{
+	client, err := destination.OpenS3(destination.S3Options{
 		Bucket: "backups", Prefix: "p", Endpoint: "http://" + l.Addr().String(),
-		Credentials: backup.StaticKeys("id", "secret", ""), Machine: bubble.Machine(t),
+		Credentials: destination.StaticKeys("id", "secret", ""), Machine: bubble.Machine(t),
 	})
 	assert.OK(t, err)
 	return b, client
@@ -44,7 +44,7 @@ func TestObjects(t *testing.T) {
 			t.Errorf("a removed object: %v", err)
 		}
 		var listed []string
-		assert.OK(t, backup.ListObjects(ctx, client, "a/", func(name string, _ int64) { listed = append(listed, "p/"+name) }))
+		assert.OK(t, destination.ListObjects(ctx, client, "a/", func(name string, _ int64) { listed = append(listed, "p/"+name) }))
 		if len(listed) != 2*pageSize+1 || !slices.Equal(listed, b.Names()) {
 			t.Errorf("listed %v of %v", listed, b.Names())
 		}
@@ -64,7 +64,7 @@ func TestUploadInParts(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b, client := serve(t)
 		ctx, data := t.Context(), bytes.Repeat([]byte("seventeen letters"), 1<<20)
-		snapshot := backup.Backup{Cluster: 1, Revision: 2, Time: time.Now(), Size: int64(len(data))}
+		snapshot := destination.Snapshot{Cluster: 1, Revision: 2, Time: time.Now(), Size: int64(len(data))}
 		assert.OK(t, client.Put(ctx, snapshot, bytes.NewReader(data)))
 		r, err := client.Open(ctx, snapshot.Name())
 		assert.OK(t, err)

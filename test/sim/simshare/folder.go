@@ -10,13 +10,13 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/base/disk"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
-// Folder is a direct view of a part of the share, without faults. It implements backup.Target, and shares no code with package backup.
+// Folder is a direct view of a part of the share, without faults. It implements destination.Target, and shares no code with package backup.
 type Folder struct {
-	backup.Target // for the methods that the checks do not call
+	destination.Target // for the methods that the checks do not call
 
 	share *Share
 	name  string
@@ -37,7 +37,7 @@ func isUnfinished(name string) bool {
 }
 
 // ScanObjects visits each whole file whose name begins with prefix, in order. A file that is removed meanwhile is left out.
-func (f *Folder) ScanObjects(_ context.Context, prefix string, begin func() backup.Visitor) error {
+func (f *Folder) ScanObjects(_ context.Context, prefix string, begin func() destination.Visitor) error {
 	visit := begin()
 	sizes := map[string]int64{}
 	var names []string
@@ -66,7 +66,7 @@ func (f *Folder) ScanObjects(_ context.Context, prefix string, begin func() back
 }
 
 // List shows no snapshots. The checks read the continuous backup through a Folder, and a newer snapshot must not stop them.
-func (f *Folder) List(context.Context) ([]backup.Backup, error) { return nil, nil }
+func (f *Folder) List(context.Context) ([]destination.Snapshot, error) { return nil, nil }
 
 // ReadObject returns a part of a file.
 func (f *Folder) ReadObject(_ context.Context, name string, offset, length int64) ([]byte, error) {

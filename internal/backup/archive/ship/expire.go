@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // farAhead is how far in the future a time must lie to count as that of a wrong clock.
@@ -261,7 +261,7 @@ func (r *remover) remove(ctx context.Context, o *archive.Object) (gone bool) {
 	}
 	r.checked.Delete(o.Name())
 	err := r.opts.Place.RemoveObject(ctx, o.Name())
-	if errors.Is(err, backup.ErrLocked) {
+	if errors.Is(err, destination.ErrLocked) {
 		r.locked++
 	} else if err != nil {
 		r.err = fmt.Errorf("remove an object: %w", err)

@@ -7,8 +7,8 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 )
 
 // Package audit sees the backup through listings, and asks for work ahead of its time through requests. The exported methods are safe
@@ -109,7 +109,7 @@ func (s *Shipper) Probe(ctx context.Context, timeline archive.TimelineID) error 
 }
 
 // Probe is Shipper.Probe for a server without a store.
-func Probe(ctx context.Context, place backup.Target, store archive.StoreID, timeline archive.TimelineID) error {
+func Probe(ctx context.Context, place destination.Target, store archive.StoreID, timeline archive.TimelineID) error {
 	o := &archive.Object{Store: store, Timeline: timeline, Kind: archive.KindNote, Reason: archive.Probe, Tag: rand.Uint32()}
 	if err := place.PutObject(ctx, o.Name(), archive.Encode(o, nil)); err != nil {
 		return err

@@ -20,8 +20,8 @@ import (
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/sqllog"
@@ -55,7 +55,7 @@ var errAway = errors.New("the bucket is away")
 
 // place is a bucket in memory.
 type place struct {
-	backup.Target // for the methods that a continuous backup does not call
+	destination.Target // for the methods that a continuous backup does not call
 
 	mu      sync.Mutex
 	objects map[string][]byte
@@ -100,7 +100,7 @@ func (p *place) PutObject(ctx context.Context, name string, data []byte) error {
 			panic("overwritten: " + name)
 		}
 		if p.room > 0 && len(p.objects) >= p.room {
-			return backup.ErrNoRoom
+			return destination.ErrNoRoom
 		}
 		p.objects[name], p.lockedUntil[name] = slices.Clone(data), time.Now().Add(p.lockFor)
 		if p.puts++; p.deaf.Load() {
@@ -123,7 +123,7 @@ func (p *place) ReadObject(ctx context.Context, name string, offset, length int6
 	return part, err
 }
 
-func (p *place) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+func (p *place) ScanObjects(ctx context.Context, prefix string, begin func() destination.Visitor) error {
 	visit := begin()
 	time.Sleep(p.listTime)
 	return p.with(ctx, func() error {
@@ -139,7 +139,7 @@ func (p *place) ScanObjects(ctx context.Context, prefix string, begin func() bac
 func (p *place) RemoveObject(ctx context.Context, name string) error {
 	return p.with(ctx, func() error {
 		if time.Now().Before(p.lockedUntil[name]) {
-			return backup.ErrLocked
+			return destination.ErrLocked
 		}
 		delete(p.objects, name)
 		return nil

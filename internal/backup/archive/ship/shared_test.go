@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -21,7 +21,7 @@ type route struct {
 	listed func() error
 }
 
-func (r route) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+func (r route) ScanObjects(ctx context.Context, prefix string, begin func() destination.Visitor) error {
 	if err := r.place.ScanObjects(ctx, prefix, begin); err != nil {
 		return err
 	}

@@ -14,12 +14,12 @@ import (
 	"filippo.io/age"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -27,7 +27,7 @@ import (
 
 // Options says where and how a store is backed up.
 type Options struct {
-	Place backup.Target
+	Place destination.Target
 	// Interval is the longest wait before an upload.
 	Interval time.Duration
 	// KeepFor is how far back the backup reaches. 0 keeps everything.
@@ -242,7 +242,7 @@ func (s *Shipper) ledLately() bool {
 // The store must run until Run has returned.
 func (s *Shipper) Run(ctx context.Context) error {
 	s.logger.Info("the continuous backup is on", "interval", s.opts.Interval, "keep_for", s.opts.KeepFor, "encrypted", len(s.opts.Recipients) > 0)
-	ctx = backup.WithWarnings(ctx, func(err error) { s.logger.Warn(err.Error()) })
+	ctx = destination.WithWarnings(ctx, func(err error) { s.logger.Warn(err.Error()) })
 	var keeping sync.WaitGroup
 	defer keeping.Wait()
 	ctx, stop := context.WithCancel(ctx)

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
-	"github.com/keelson-io/keelson/internal/backup"
 	"github.com/keelson-io/keelson/internal/backup/archive"
+	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
@@ -150,7 +150,7 @@ type unmounted struct {
 	lost atomic.Bool
 }
 
-func (u *unmounted) ScanObjects(ctx context.Context, prefix string, begin func() backup.Visitor) error {
+func (u *unmounted) ScanObjects(ctx context.Context, prefix string, begin func() destination.Visitor) error {
 	if u.lost.Load() {
 		begin()
 		return nil
