@@ -44,7 +44,7 @@ func TestNoS3Client(t *testing.T) {
 	assert.OK(t, err)
 	// The names are joined at run time. Otherwise the program would contain them because of this test.
 	has := func(pkg, function string) bool { return bytes.Contains(program, append([]byte(pkg), function...)) }
-	assert.Equal(t, has("keelson/backup.", "(*Dir).PutObject"), true)
+	assert.Equal(t, has("internal/destination.", "(*Directory).PutObject"), true)
 	assert.Equal(t, has("minio-go/v7.", "(*Client).executeMethod"), false)
 	assert.Equal(t, has("github.com/aws/", "aws-sdk-go-v2/config."), false)
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
-// This file begins and ends the mode of RELAXED.md. See relaxed.go for the batches that are ahead of the disk, and strictness.go for the
+// This file begins and ends the mode of RELAXED.md, and keeps the batches that are ahead of the disk. See strictness.go for the
 // writes that must wait.
 
 // Relaxed configures a store that answers Kubernetes' heartbeats and events before they are durable.

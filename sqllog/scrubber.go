@@ -17,7 +17,7 @@ import (
 
 // scrubber removes superseded entries from a store's index, and later from its log. It has no goroutine: Store.Prune drives it.
 //
-// See scrubber.go for its steps, holds.go for what holds it back, and scrubber.go for how it knows of all superseded entries.
+// See holds.go for what holds it back.
 type scrubber struct {
 	store   *Store
 	holds   holds

@@ -13,7 +13,7 @@ import (
 // RequestProgress asks for a response with the revision that all watchers of the stream have reached. The response is sent after the
 // pending events, once no watcher lags. As in etcd, the request is ignored if no watcher exists or any watcher starts in the future.
 //
-// For a moment after any request, the watchers that have Request.Progress set are also notified of new commits (progress.go).
+// For a moment after any request, the watchers that have Request.Progress set are also notified of new commits.
 func (s *Stream) RequestProgress() {
 	s.makeEager()
 	rev := s.hub.rev.Load()

@@ -125,7 +125,7 @@ func (q *headQuery) publish() {
 	l.cache.update(q, batches)
 }
 
-// ReadIndex implements drivers.Log. Its callers share queries (readindex.go).
+// ReadIndex implements drivers.Log. Its callers share queries.
 func (l *Log) ReadIndex(ctx context.Context) (drivers.Bounds, error) {
 	if err := l.begin(ctx); err != nil {
 		return drivers.Bounds{}, fmt.Errorf("read index: %w", err)

@@ -15,7 +15,7 @@ import (
 // the old log is down. When that member returns, Raft notices nothing: it assumes that committed entries are equal everywhere. So
 // this package has four checks. The leader checks whether a member acknowledges entries that the leader lacks (isDivergent). A
 // follower checks the leader's terms for its committed entries (checkCommitted). Each member checks whether a command is consistent
-// with the member's own log (applyToTail), and whether a copy continues it (divergent.go).
+// with the member's own log (applyToTail), and whether a copy continues it.
 //
 // No check shows which side has the old data. The member that kept its disk may lead or follow, and its log may be the longer or the
 // shorter one. So all give the same advice, and never tell a member to go on alone.

@@ -43,8 +43,8 @@ var ErrWAL = errors.New("etcdfile: not a complete write-ahead log")
 // that a crash has truncated. It returns fs.ErrNotExist if there is no log, and ErrWAL if the log is damaged.
 func ReadWAL(dir string) (WAL, error) { return readWAL(dir, func(entry) error { return nil }) }
 
-// ErrBehind means that a member's database lacks changes that its write-ahead log has.
-var ErrBehind = errors.New("the write-ahead log has more than the database")
+// ErrBehind means that a member's database may lack changes that its write-ahead log has.
+var ErrBehind = errors.New("the write-ahead log has, or may have, more than the database")
 
 // CheckWAL reads the write-ahead log in dir, and checks that f has all of its changes. A copy of f could otherwise lack acknowledged
 // writes. The errors are ErrBehind and those of ReadWAL.

@@ -17,13 +17,13 @@ func TestCheckWAL(t *testing.T) {
 	}
 	defer f.Close()
 	dir := filepath.Join(t.TempDir(), etcdWAL)
-	if err := checkWAL(dir, f); !errors.Is(err, ErrBehind) {
+	if err := checkWAL(dir, f); !errors.Is(err, etcdfile.ErrBehind) {
 		t.Errorf("without a log: %v", err)
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := checkWAL(dir, f); !errors.Is(err, ErrBehind) {
+	if err := checkWAL(dir, f); !errors.Is(err, etcdfile.ErrBehind) {
 		t.Errorf("with an empty directory: %v", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "0000000000000000-0000000000000000.wal"), nil, 0o600); err != nil {

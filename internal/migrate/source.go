@@ -33,9 +33,6 @@ import (
 	"github.com/keelson-io/keelson/sqllog/verify"
 )
 
-// ErrBehind means that a server may have newer data in its write-ahead log than in its database.
-var ErrBehind = errors.New("the write-ahead log has, or may have, more than the database")
-
 // openSource returns the store at p as an etcd database file. Stores in other formats are converted to a temporary file.
 func (m *migration) openSource(ctx context.Context, p Place) (_ *etcdfile.File, err error) {
 	path := m.temp()
@@ -108,7 +105,7 @@ func checkWAL(dir string, f *etcdfile.File) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, fs.ErrNotExist):
-		err = fmt.Errorf("%w: %s is missing (see --wal-dir)", ErrBehind, dir)
+		err = fmt.Errorf("%w: %s is missing (see --wal-dir)", etcdfile.ErrBehind, dir)
 	}
 	return fmt.Errorf("%w: start etcd on it again and stop it with SIGTERM (with etcd 3.4, put a key before the stop), "+
 		"or give the endpoint of a member, or accept the loss with --ignore-wal", err)
@@ -251,7 +248,7 @@ func (m *migration) verifyLog(ctx context.Context, log drivers.Log) error {
 	return err
 }
 
-// refuseStale is called if other members or a separate Raft log may have newer data than the source. It returns ErrBehind.
+// refuseStale is called if other members or a separate Raft log may have newer data than the source. It returns etcdfile.ErrBehind.
 // If Options.IgnoreWAL is set, it adds a note to the plan instead, and returns nil.
 func (m *migration) refuseStale(p Place, several bool, log datastore.Log) error {
 	there := false
@@ -264,9 +261,9 @@ func (m *migration) refuseStale(p Place, several bool, log datastore.Log) error 
 	case m.IgnoreWAL:
 		m.notes = append(m.notes, "the source is a database without its Raft log, which may have newer data. To copy everything, leave out --ignore-wal")
 	case !there:
-		return fmt.Errorf("%w: %s belongs to a server whose Raft log is in another directory: see --wal-dir. Or accept what the database has with --ignore-wal", ErrBehind, p.Where)
+		return fmt.Errorf("%w: %s belongs to a server whose Raft log is in another directory: see --wal-dir. Or accept what the database has with --ignore-wal", etcdfile.ErrBehind, p.Where)
 	default:
-		return fmt.Errorf("%w: %s belongs to a member of a cluster, and the other members may have newer data. Give the endpoint of a running member, or accept what the database has with --ignore-wal", ErrBehind, p.Where)
+		return fmt.Errorf("%w: %s belongs to a member of a cluster, and the other members may have newer data. Give the endpoint of a running member, or accept what the database has with --ignore-wal", etcdfile.ErrBehind, p.Where)
 	}
 	return nil
 }

@@ -57,8 +57,8 @@ func TestMemberRefused(t *testing.T) {
 			Member: config.Default(), Logger: quiet(), Plan: func(p Plan) { notes = p.Notes },
 		}
 		if c.refusal != "" {
-			if _, err := Run(t.Context(), o); !errors.Is(err, ErrBehind) || !strings.Contains(err.Error(), c.refusal) {
-				t.Errorf("case %+v: got %v, want ErrBehind with the refusal's text", c, err)
+			if _, err := Run(t.Context(), o); !errors.Is(err, etcdfile.ErrBehind) || !strings.Contains(err.Error(), c.refusal) {
+				t.Errorf("case %+v: got %v, want etcdfile.ErrBehind with the refusal's text", c, err)
 			}
 			o.IgnoreWAL = true
 		}

@@ -157,7 +157,7 @@ func (f *flags) checkBeside(env map[string]string, file Options) error {
 	return nil
 }
 
-// The code below applies the rule of guards.go to the keys of a configuration file. Here "security" includes all that protects data.
+// The code below applies the same rule to the keys of a configuration file. Here "security" includes all that protects data.
 
 // securityCheck looks for settings about security that the server would ignore.
 type securityCheck struct {

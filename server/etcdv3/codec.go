@@ -21,7 +21,7 @@ import (
 )
 
 // codec is gRPC's protobuf codec with two shortcuts. A message that is already encoded is sent unchanged. Kubernetes write
-// transactions are decoded, and their responses encoded, by the faster code in codec.go.
+// transactions are decoded, and their responses encoded, by the faster code below.
 type codec struct {
 	encoding.CodecV2
 	// decoding is a semaphore for large transactions. One of many tiny operations takes fifty times its size. Optional.

@@ -24,7 +24,7 @@ import (
 //   - Its calls are charged to the share, and are refused while the share is full. The connections charge the calls and their bytes.
 //     The code here charges what those do not show.
 //   - The quota also holds for alarms, members and quotas, and the number of watches has a limit.
-//   - It takes at most half of the slots for passwords and snapshots, and only for as long as it computes (share.go).
+//   - It takes at most half of the slots for passwords and snapshots, and only for as long as it computes.
 
 const (
 	// sharedWindow is how much a client may send on a stream before the handler reads. A larger message takes one more round trip.

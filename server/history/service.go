@@ -5,7 +5,7 @@
 // A call of Changes keeps one part in memory. A call of Rewound keeps all changed keys in memory, at most sqllog.MaxRewoundKeys.
 //
 // At most Options.AtOnce calls read the log at once; a call that waits for its client does not count. The number of open calls is
-// limited too (service.go). A new call that waits too long at either limit fails.
+// limited too. A new call that waits too long at either limit fails.
 package history
 
 import (

@@ -141,7 +141,7 @@ func (r routedConnector) Connect(ctx context.Context) (driver.Conn, error) {
 	return routedConn{c.(*stdlib.Conn)}, nil
 }
 
-// routedConn applies primary.go to each statement. Prepared statements are left as they are, so they must write.
+// routedConn applies the rule above to each statement. Prepared statements are left as they are, so they must write.
 type routedConn struct{ *stdlib.Conn }
 
 func (c routedConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {

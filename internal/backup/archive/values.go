@@ -28,7 +28,7 @@ import (
 
 // Values are stored in blocks, in the order of the log. Clients list them in the order of the keys, so each page of a list may need
 // every block. A View therefore keeps the blocks that were used last in memory. When a block must leave, its live values move to a
-// temporary file (values.go). So a list decodes each block once, and a few reads make no file.
+// temporary file. So a list decodes each block once, and a few reads make no file.
 
 // parallelBlocks is how many blocks are fetched at a time. Each takes a few times PieceBytes meanwhile.
 const parallelBlocks = 4

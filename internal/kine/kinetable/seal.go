@@ -9,7 +9,7 @@ import (
 
 // A "seal" keeps kine from starting and from reading. It renames the column "name", which each of kine's reads of keys needs. It changes
 // no row. The servers of earlier releases read only the column "id", so they still start beside a sealed table.
-// In Postgres, the seal also puts a view in place of the table: see seal.go.
+// In Postgres, the seal also puts a view in place of the table, as described below.
 
 // sealedName is the column "name" of a sealed table. It has the version of this format.
 const sealedName = "name_sealed_by_keelson_v1"
