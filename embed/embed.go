@@ -121,7 +121,7 @@ func start(ctx context.Context, c Config) (_ *Server, err error) {
 	if err := server.ConfigureInstance(&o, address); err != nil {
 		return nil, err
 	}
-	host := server.Host{Logger: c.Logger}
+	host := server.Environment{Logger: c.Logger}
 	table, err := c.takeOver(ctx, &o, &host)
 	if err != nil {
 		return nil, err
@@ -225,7 +225,7 @@ func (c *Config) address() (address string, cleanUp func(), err error) {
 }
 
 // takeOver takes over kine's data, if any, and sets the options to use the resulting store. It returns where kine's table is.
-func (c *Config) takeOver(ctx context.Context, o *config.Options, host *server.Host) (t takeover.Options, err error) {
+func (c *Config) takeOver(ctx context.Context, o *config.Options, host *server.Environment) (t takeover.Options, err error) {
 	t = takeover.Options{IfThere: true, Logger: c.Logger}
 	store := &o.DataDir
 	file := filepath.Join(c.Dir, "state.db")

@@ -21,7 +21,7 @@ func TestDatastoreRefusesOtherMembers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = Open(t.Context(), opts, Host{Logger: slog.New(slog.DiscardHandler)})
+		_, err = Open(t.Context(), opts, Environment{Logger: slog.New(slog.DiscardHandler)})
 		if !errors.Is(err, want) || !strings.Contains(err.Error(), "(b)") || strings.Contains(err.Error(), "secret") {
 			t.Errorf("Open with %s: got %v, want a refusal that names member b and hides the password", args, err)
 		}

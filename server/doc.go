@@ -1,10 +1,10 @@
 // Package server runs a server as its flags say. It is the only place that wires a store, its features and its sockets together.
 //
-// Read Process.open in process.go first. It is the whole start, from top to bottom, and each of its phases returns a value:
+// Read Process.open in process.go first. It reads from top to bottom, and each of its phases returns a value:
 //
 //	setup.prepare      checks the flags, and reads the files that they name     setup.go
 //	starter.openLog    finds, restores, founds or joins the data                starter.go
-//	setup.loadStore    reads the log into memory, and attaches the features     store.go, features.go
+//	setup.loadStore    attaches the features, and reads the log into memory     store.go, features.go
 //	starter.startStore lets the store take part in its cluster                  starter.go
 //	setup.bind         opens the sockets                                        setup.go
 //

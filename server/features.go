@@ -31,7 +31,7 @@ func (s *setup) attachFeatures(o *store.Options, backupSet *backups.Set) *heal.A
 	backupSet.Attach(o, server)
 
 	o.Attach(s.trustAttachment())
-	o.Attachments = append(o.Attachments, s.host.Attachments...)
+	o.Attachments = append(o.Attachments, s.env.Attachments...)
 	return healer
 }
 

@@ -63,13 +63,13 @@ func (h *Hosting) Open(ctx context.Context, t Tenant) (*HostedStore, error) {
 			return nil, fmt.Errorf("the store's data is missing: %w", err)
 		}
 	}
-	host := h.host
-	host.OwnsProcess = false
-	host.Logger = cmp.Or(t.Logger, host.Logger).With("store", t.Name)
-	host.Database.MustExist = !t.New
+	env := h.env
+	env.OwnsProcess = false
+	env.Logger = cmp.Or(t.Logger, env.Logger).With("store", t.Name)
+	env.Database.MustExist = !t.New
 
 	t.healing = h.healing
-	s := &HostedStore{setup: newSetup(o, host), share: h.Governor.NewShare(h.Room)}
+	s := &HostedStore{setup: newSetup(o, env), share: h.Governor.NewShare(h.Room)}
 	s.tenant, s.remedies.Hosted = &t, t.Name
 	s.remedies.HostFlags = []string{AdminFlag(h.opts)}
 	s.conditions = condition.NewList(slog.New(slog.DiscardHandler)) // the host logs them, with its own remedies

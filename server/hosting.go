@@ -37,7 +37,7 @@ import (
 // Hosting has what the stores of "keelson host" share: the flags, the sockets, the memory and the processor. It opens each HostedStore.
 type Hosting struct {
 	opts    config.Options
-	host    Host
+	env     Environment
 	clients front.Endpoints // set by Listen
 	shared  etcdv3.Shared
 	cache   *sqllog.Cache
@@ -61,13 +61,13 @@ const (
 	hashingPart = 2
 )
 
-// NewHosting returns a Hosting that holds no resources. On Postgres, a datastore.Pool must serve host.Database.
-func NewHosting(opts config.Options, host Host) *Hosting {
+// NewHosting returns a Hosting that holds no resources. On Postgres, a datastore.Pool must serve env.Database.
+func NewHosting(opts config.Options, env Environment) *Hosting {
 	memory := machine.AvailableMemory()
 	return &Hosting{
-		opts: opts, host: host,
+		opts: opts, env: env,
 		shared: etcdv3.Shared{
-			Answers:       host.newBudget(opts.AnswerBudgetBytes),
+			Answers:       env.newBudget(opts.AnswerBudgetBytes),
 			HashingSlots:  make(chan struct{}, max(runtime.GOMAXPROCS(0)/hashingPart, 1)),
 			SnapshotSlots: make(chan struct{}, hostSnapshots),
 		},
@@ -80,7 +80,7 @@ func NewHosting(opts config.Options, host Host) *Hosting {
 
 // Check refuses the options that would make every store fail.
 func (h *Hosting) Check() error {
-	if _, err := tokensOf(&h.opts, token.Options{Logger: h.host.Logger}); err != nil {
+	if _, err := tokensOf(&h.opts, token.Options{Logger: h.env.Logger}); err != nil {
 		return err
 	}
 	_, err := backups.New(&h.opts, nil)
@@ -91,12 +91,12 @@ func (h *Hosting) Check() error {
 func (h *Hosting) Tune(ctx context.Context) { machine.ManageMemory(ctx) }
 
 // Ready tells systemd that the host serves.
-func (h *Hosting) Ready() { front.NotifySystemd(h.host.Logger) }
+func (h *Hosting) Ready() { front.NotifySystemd(h.env.Logger) }
 
 // Listen binds the client URLs, and the metrics URLs. The callback completes the settings of TLS for the clients. The caller must close
 // the listeners, and must call Listen before Open.
 func (h *Hosting) Listen(ctx context.Context, complete func(*listen.TLSOptions)) (clients, metrics []*listen.Listener, err error) {
-	h.clients, metrics, err = front.Network{Flags: &h.opts, Logger: h.host.Logger}.BindHost(ctx, complete)
+	h.clients, metrics, err = front.Network{Flags: &h.opts, Logger: h.env.Logger}.BindHost(ctx, complete)
 	return h.clients.GRPCListeners(), metrics, err
 }
 
@@ -150,7 +150,7 @@ func (t Tenant) BackupStore() archive.StoreID {
 // RestoreTarget returns the place of a store's data, for a restore.
 func (h *Hosting) RestoreTarget(t Tenant) restore.Target {
 	o := h.Flags(t)
-	return restore.Target{Flags: &o, Database: h.host.Database, Logger: h.host.Logger.With("store", t.Name)}
+	return restore.Target{Flags: &o, Database: h.env.Database, Logger: h.env.Logger.With("store", t.Name)}
 }
 
 // Backups returns a folder of the host's place for backups, or the whole place for "". It returns nil if the host has no place.

@@ -105,14 +105,14 @@ func ConfigureInstance(o *config.Options, address string) error {
 const MaxSocketPath = 107
 
 // StartInstance starts a server, and returns once the server is ready for clients. The server runs until ctx ends or Close is called.
-func StartInstance(ctx context.Context, o config.Options, host Host) (*Instance, error) {
+func StartInstance(ctx context.Context, o config.Options, env Environment) (*Instance, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	host.AdvertiseBound = true
-	host.SocketMode = 0o600
-	host.StopTimeout = requestGrace
-	node, err := Open(ctx, o, host)
+	env.AdvertiseBound = true
+	env.SocketMode = 0o600
+	env.StopTimeout = requestGrace
+	node, err := Open(ctx, o, env)
 	if err != nil {
 		return nil, err
 	}

@@ -41,7 +41,7 @@ import (
 // settingsProof repeats the steps of a start that read files outside the data directory. It changes nothing.
 type settingsProof struct {
 	running config.Options
-	host    Host
+	env     Environment
 	// pipes has the files that could be read only once at the start. They may be gone by now.
 	pipes   []string
 	program program
@@ -52,10 +52,10 @@ type settingsProof struct {
 }
 
 // newSettingsProof should be called before the start reads its files.
-func newSettingsProof(o config.Options, host Host) *settingsProof {
-	host.Logger = slog.New(slog.DiscardHandler) // the start has logged its warnings
-	p := &settingsProof{running: o, host: host}
-	if host.OwnsProcess {
+func newSettingsProof(o config.Options, env Environment) *settingsProof {
+	env.Logger = slog.New(slog.DiscardHandler) // the start has logged its warnings
+	p := &settingsProof{running: o, env: env}
+	if env.OwnsProcess {
 		p.program = runningProgram()
 	}
 	for _, step := range p.steps(&o) {
@@ -68,7 +68,7 @@ func newSettingsProof(o config.Options, host Host) *settingsProof {
 }
 
 // SettingsProof returns the host's evidence for condition.Restart. It holds for all stores, which do not gather it themselves.
-func (h *Hosting) SettingsProof() condition.Proof { return newSettingsProof(h.opts, h.host).prove }
+func (h *Hosting) SettingsProof() condition.Proof { return newSettingsProof(h.opts, h.env).prove }
 
 // isPipe reports whether a path names a pipe, a device or an inherited descriptor. The next start gets a new one.
 func isPipe(path string) bool {
@@ -85,10 +85,10 @@ func (p *settingsProof) readOnce(path string) bool {
 
 func (p *settingsProof) prove(ctx context.Context, effort condition.Effort) condition.Evidence {
 	e := p.proveFiles(ctx, effort)
-	if e.State == condition.Broken || p.host.NextStart == nil { // the service's test would find the same fault, and know less about it
+	if e.State == condition.Broken || p.env.NextStart == nil { // the service's test would find the same fault, and know less about it
 		return e
 	}
-	return condition.Weigh(e, p.host.NextStart(ctx, effort))
+	return condition.Weigh(e, p.env.NextStart(ctx, effort))
 }
 
 func (p *settingsProof) proveFiles(ctx context.Context, effort condition.Effort) condition.Evidence {
@@ -125,7 +125,7 @@ func (p *settingsProof) proveFiles(ctx context.Context, effort condition.Effort)
 	if effort == condition.Light || !next.UsesDatabase() || p.readOnce(next.DatastorePasswordFile) {
 		return result
 	}
-	switch err := p.host.probe(ctx, &next); {
+	switch err := p.env.probe(ctx, &next); {
 	case err == nil:
 		return result
 	case ctx.Err() != nil:
@@ -266,13 +266,13 @@ func (p *settingsProof) steps(o *config.Options) []startStep {
 		{nil, func() error {
 			return cmp.Or(refuseOthers(*o), refuseUnprotected(o), p.checkLogFiles(o), checkAddresses(listenURLs(&p.running), listenURLs(o)), p.program.check())
 		}},
-		{keyFiles(o.AuthToken), func() error { return errorOf(tokensOf(o, token.Options{Logger: p.host.Logger})) }},
+		{keyFiles(o.AuthToken), func() error { return errorOf(tokensOf(o, token.Options{Logger: p.env.Logger})) }},
 		{[]string{o.InitialRootPasswordFile}, func() error { return errorOf(readRootPassword(o.InitialRootPasswordFile)) }},
 		{[]string{o.BackupIdentityFile}, func() error { return checkIdentities(o.BackupIdentityFile, o.BackupRecipients) }},
 		{[]string{s3.CredentialsFile, s3.CAFile}, func() error { return p.openPlaces(o) }},
 	}
 	if o.UsesDatabase() {
-		all = append(all, startStep{[]string{o.DatastorePasswordFile}, p.host.schema(o).Check})
+		all = append(all, startStep{[]string{o.DatastorePasswordFile}, p.env.schema(o).Check})
 	}
 	return slices.Concat(all, newTLSFiles(p.running.ClientTLS, o.ClientTLS), newTLSFiles(p.running.PeerTLS, o.PeerTLS))
 }
@@ -305,7 +305,7 @@ func (p *settingsProof) openPlaces(o *config.Options) error {
 }
 
 func (p *settingsProof) checkLogFiles(o *config.Options) error {
-	if !p.host.OwnsProcess || slices.Contains(o.LogOutputs, config.LogOutputJournal) {
+	if !p.env.OwnsProcess || slices.Contains(o.LogOutputs, config.LogOutputJournal) {
 		return nil
 	}
 	for _, name := range o.LogOutputs {
@@ -347,7 +347,7 @@ type NextStart struct {
 // Obstacles returns the reasons for which that start would fail. It runs the steps of a start that read files, and changes nothing.
 func (n NextStart) Obstacles(ctx context.Context) []condition.Condition {
 	o := &n.Options
-	proof := newSettingsProof(*o, Host{})
+	proof := newSettingsProof(*o, Environment{})
 	if o.PKIDir == "" { // the keeper would make these files anew
 		proof.running.ClientTLS, proof.running.PeerTLS = config.TLS{}, config.TLS{}
 	}

@@ -20,8 +20,8 @@ type Past struct {
 
 // OpenPast loads the store from the log, and binds the sockets. The options must be those of a server in memory.
 // Call Run to serve. The caller must call Close, which leaves the log open.
-func OpenPast(ctx context.Context, opts config.Options, host Host, log equals.Log) (*Past, error) {
-	p := &Past{setup: newSetup(opts, host)}
+func OpenPast(ctx context.Context, opts config.Options, env Environment, log equals.Log) (*Past, error) {
+	p := &Past{setup: newSetup(opts, env)}
 	if err := contain.Call(ctx, func() error { return p.open(ctx, log) }); err != nil {
 		return nil, errors.Join(err, p.Close())
 	}
@@ -42,7 +42,7 @@ func (p *Past) open(ctx context.Context, log equals.Log) error {
 	if err := p.store.Start(ctx); err != nil {
 		return err
 	}
-	p.front, err = p.bind(ctx, p.store, front.PeerTLS{}, front.NewWaiting(&p.opts, p.host.OwnsProcess))
+	p.front, err = p.bind(ctx, p.store, front.PeerTLS{}, front.NewWaiting(&p.opts, p.env.OwnsProcess))
 	return err
 }
 

@@ -44,18 +44,18 @@ type Process struct {
 
 // Open opens the log, loads the store and binds the sockets. It waits a while if another server still holds the directory or a port.
 // Call Run to serve. The caller must call Close.
-func Open(ctx context.Context, opts config.Options, host Host) (*Process, error) {
-	return newProcess(opts, host).start(ctx)
+func Open(ctx context.Context, opts config.Options, env Environment) (*Process, error) {
+	return newProcess(opts, env).start(ctx)
 }
 
-func newProcess(opts config.Options, host Host) *Process {
+func newProcess(opts config.Options, env Environment) *Process {
 	flushLog := func() {}
 	if opts.Relaxed() { // the log's output may be on the disk that stalls
-		host.Logger, flushLog = logging.Queued(host.Logger)
+		env.Logger, flushLog = logging.Queued(env.Logger)
 	}
 	p := &Process{
-		setup: newSetup(opts, host), given: opts, flushLog: flushLog,
-		waiting: front.NewWaiting(&opts, host.OwnsProcess), info: new(serverinfo.File), attempt: attempt{ready: make(chan struct{})},
+		setup: newSetup(opts, env), given: opts, flushLog: flushLog,
+		waiting: front.NewWaiting(&opts, env.OwnsProcess), info: new(serverinfo.File), attempt: attempt{ready: make(chan struct{})},
 	}
 	p.starter = newStarter(p.setup, p.waiting)
 	p.observer = &selfcheck.Observer{Flags: &p.given, Conditions: p.conditions, Waiting: p.waiting}
@@ -81,7 +81,7 @@ func (p *Process) start(ctx context.Context) (*Process, error) {
 
 // open is the start of a server.
 func (p *Process) open(ctx context.Context) (err error) {
-	// 1. Check the flags, and read the files that they name. The data are not touched yet.
+	// 1. Check the flags, and read the files that they name. The data are not touched yet. The keeper renews the certificates of --pki-dir.
 	if err := cmp.Or(refuseOthers(p.opts), refuseUnprotected(&p.opts)); err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (p *Process) open(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	nextStart := newSettingsProof(p.given, p.host)
+	nextStart := newSettingsProof(p.given, p.env)
 	nextStart.conditions = p.conditions
 	parts, err := p.prepare()
 	if err != nil {
@@ -106,7 +106,8 @@ func (p *Process) open(ctx context.Context) (err error) {
 		return err
 	}
 
-	// 2. Open the log. A server without data first restores a backup, founds a cluster, or joins one. A spare stays in this step.
+	// 2. Open the log. A server without data first restores a backup, founds a cluster, or joins one. A spare is a machine
+	// that its cluster does not need yet, and stays in this step.
 	stopWatching := p.watchSpare(ctx, nextStart, parts.backups)
 	log, err := p.starter.openLog(ctx, equals.Options{
 		Seen: p.attempt.seen, LossPlan: p.lossPlan(), Self: func() equals.Self { return p.self(p.front.Endpoints) },

@@ -50,7 +50,7 @@ func TestClusterRestoredWithAuthentication(t *testing.T) {
 		assert.OK(t, err)
 		_, err = restore.Target{Flags: &o, Logger: slog.New(slog.DiscardHandler)}.Restore(t.Context(), restore.Request{From: source.FromFile(f, ""), AsIs: true})
 		assert.OK(t, err)
-		n, err := server.Open(t.Context(), o, server.Host{Logger: slog.New(slog.DiscardHandler)})
+		n, err := server.Open(t.Context(), o, server.Environment{Logger: slog.New(slog.DiscardHandler)})
 		assert.OK(t, err)
 		ended := make(chan error, 1)
 		go func() { ended <- errors.Join(n.Run(t.Context()), n.Close()) }()

@@ -79,7 +79,7 @@ func (h *Hosting) ShowServerInfo() (remove func()) {
 	text := serverinfo.Info{Name: h.opts.Name, Host: true, Endpoints: []string{"unix://" + config.AbsoluteIfSet(AdminSocket(h.opts))}}
 	text.Settings = &serverinfo.Settings{Backup: shownBackupOf(&h.opts)}
 	if err := info.Show(text); err != nil {
-		h.host.Logger.Info(noInfoFile, "error", err)
+		h.env.Logger.Info(noInfoFile, "error", err)
 	}
 	return info.Remove
 }

@@ -44,7 +44,7 @@ func TestSettingsProof(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := newSettingsProof(o, Host{OwnsProcess: true})
+	p := newSettingsProof(o, Environment{OwnsProcess: true})
 	p.others = func() []string { return []string{"b"} }
 	for _, c := range [][3]string{
 		{"config", base + "log-level: debug", ""},
@@ -77,7 +77,7 @@ func TestSettingsProof(t *testing.T) {
 		if err := syscall.Mkfifo(path, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		piped := newSettingsProof(o, Host{})
+		piped := newSettingsProof(o, Environment{})
 		expectFinding(t, piped.prove, "")
 		_ = os.Remove(path)
 		expectFinding(t, piped.prove, "")

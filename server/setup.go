@@ -32,7 +32,7 @@ import (
 // setup is what a server has before it looks at its data. The phases of a start are its methods. It owns whatever they open.
 type setup struct {
 	opts    config.Options
-	host    Host
+	env     Environment
 	tenant  *Tenant // nil outside a host
 	logger  *slog.Logger
 	metrics *prometheus.Registry
@@ -50,19 +50,19 @@ type setup struct {
 	closers []func() error
 }
 
-func newSetup(opts config.Options, host Host) *setup {
+func newSetup(opts config.Options, env Environment) *setup {
 	s := &setup{
-		opts: opts, host: host, logger: host.Logger, conditions: condition.NewListOn(opts.Machine, host.Logger),
+		opts: opts, env: env, logger: env.Logger, conditions: condition.NewListOn(opts.Machine, env.Logger),
 		metrics: prometheus.NewRegistry(),
 		counted: metrics.New(metrics.Options{SlowApply: opts.WarningApplyDuration, Extensive: opts.Metrics == config.MetricsExtensive}),
 	}
-	site := selfcheck.SiteOf(&opts, host.OwnsProcess)
-	site.Spellings = host.Spellings
+	site := selfcheck.SiteOf(&opts, env.OwnsProcess)
+	site.Spellings = env.Spellings
 	s.conditions.Locate(site)
 	s.installation = selfcheck.InstallationOf(site, opts.PKIDir)
 	s.conditions.Uses(storageOf(&opts), placesOf(&opts)...)
-	if host.ShareConditions != nil {
-		host.ShareConditions(s.conditions)
+	if env.ShareConditions != nil {
+		env.ShareConditions(s.conditions)
 	}
 	s.remedies = restore.Remedies{Flags: &s.opts, Server: true, Installed: site.Alike, Dir: s.installation.Dir, Members: s.members}
 	return s
@@ -130,7 +130,7 @@ func (s *setup) prepare() (p prepared, err error) {
 
 // network returns the server's access to its sockets.
 func (s *setup) network() front.Network {
-	n := front.Network{Flags: &s.opts, Logger: s.logger, StopTimeout: s.host.StopTimeout}
+	n := front.Network{Flags: &s.opts, Logger: s.logger, StopTimeout: s.env.StopTimeout}
 	if s.keeper != nil {
 		n.ClientGate, n.PeerGate, n.PeerName = s.keeper.ClientGate(), s.keeper.PeerGate(), trust.MemberName
 	}
@@ -139,7 +139,7 @@ func (s *setup) network() front.Network {
 
 // newFront returns a front without sockets, and with the evidence about the storage.
 func (s *setup) newFront(of *store.Store) *front.Front {
-	f := &front.Front{Network: s.network(), Store: of, Registry: s.metrics, OwnsProcess: s.host.OwnsProcess}
+	f := &front.Front{Network: s.network(), Store: of, Registry: s.metrics, OwnsProcess: s.env.OwnsProcess}
 	selfcheck.AddStorage(&f.Evidence, of.Options().Log, &s.remedies)
 	return f
 }
@@ -148,24 +148,24 @@ func (s *setup) newFront(of *store.Store) *front.Front {
 func (s *setup) bind(ctx context.Context, of *store.Store, peers front.PeerTLS, waiting *front.Waiting) (*front.Front, error) {
 	endpoints, err := s.network().Bind(ctx, waiting)
 	s.atClose(endpoints.Close)
-	if err == nil && s.host.SocketMode != 0 {
-		err = endpoints.Chmod(s.host.SocketMode)
+	if err == nil && s.env.SocketMode != 0 {
+		err = endpoints.Chmod(s.env.SocketMode)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if s.host.AdvertiseBound {
+	if s.env.AdvertiseBound {
 		s.opts.AdvertiseClientURLs = endpoints.GRPCURLs()
 	}
 	f := s.newFront(of)
 	f.Endpoints, f.Waiting = endpoints, waiting
-	selfcheck.Server{Front: f, PeerTLS: peers, Keeper: s.keeper, AdvertiseBound: s.host.AdvertiseBound}.AddConnections(&f.Evidence)
+	selfcheck.Server{Front: f, PeerTLS: peers, Keeper: s.keeper, AdvertiseBound: s.env.AdvertiseBound}.AddConnections(&f.Evidence)
 	return f, nil
 }
 
 // serve runs a store behind its front. A server that owns its process manages the memory meanwhile.
 func (s *setup) serve(ctx context.Context, f *front.Front) error {
-	if s.host.OwnsProcess {
+	if s.env.OwnsProcess {
 		running, stop := context.WithCancel(context.WithoutCancel(ctx))
 		var tuning sync.WaitGroup
 		defer tuning.Wait()

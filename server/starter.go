@@ -89,7 +89,7 @@ func (s *starter) openLog(ctx context.Context, equal equals.Options) (openLog, e
 	}
 	var log equals.Remote
 	err := datastore.AwaitDatabase(ctx, s.logger, func() (err error) {
-		log, err = s.host.connect(ctx, &s.opts)
+		log, err = s.env.connect(ctx, &s.opts)
 		return err
 	})
 	if err != nil {
@@ -319,7 +319,7 @@ func (s *starter) loadOptions() (err error) {
 }
 
 func (s *starter) restoreTarget() restore.Target {
-	return restore.Target{Flags: &s.opts, Database: s.host.Database, Logger: s.logger, AtStart: true}
+	return restore.Target{Flags: &s.opts, Database: s.env.Database, Logger: s.logger, AtStart: true}
 }
 
 func (s *starter) inspect(ctx context.Context) (err error) {
@@ -340,7 +340,7 @@ func (s *starter) inspect(ctx context.Context) (err error) {
 	switch {
 	case !f.NoFiles:
 		return look()
-	case s.host.Connect != nil: // the caller brings the log
+	case s.env.Connect != nil: // the caller brings the log
 		f.HasData = true
 		return nil
 	}

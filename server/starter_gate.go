@@ -154,11 +154,11 @@ func (s *starter) restore(ctx context.Context, step start.Step) (err error) {
 // Restorer checks the flags of the backup, and returns a function that passes the gate of package start. That function restores the
 // backup, or waits, unless an empty store may begin. Its argument is the data directory, or the name of the log in Postgres.
 // Restorer returns nil without a backup.
-func Restorer(opts config.Options, host Host) (func(ctx context.Context, store string) error, error) {
+func Restorer(opts config.Options, env Environment) (func(ctx context.Context, store string) error, error) {
 	if !opts.BackupDestination().IsSet() {
 		return nil, nil
 	}
-	s := newStarter(newSetup(opts, host), front.NewWaiting(&opts, host.OwnsProcess))
+	s := newStarter(newSetup(opts, env), front.NewWaiting(&opts, env.OwnsProcess))
 	if err := s.openRestorer(); err != nil {
 		return nil, err
 	}

@@ -33,8 +33,8 @@ func (s *setup) storeOptions(p prepared, log openLog, shared etcdv3.Shared) stor
 	o := store.Options{
 		Settings: f.Store, Log: log.log, Group: log.group, Logger: s.logger, Conditions: s.conditions, Shared: shared, Machine: f.Machine,
 		Auth:         store.Auth{Tokens: p.tokens, ClientCertAuth: f.ClientTLS.ClientCertAuth, InitialRootPassword: p.rootPassword},
-		Reporting:    store.Reporting{Counted: s.counted, Registry: s.metrics, Guest: !s.host.OwnsProcess, Version: s.host.Version},
-		MinRevisions: s.host.MinRevisions,
+		Reporting:    store.Reporting{Counted: s.counted, Registry: s.metrics, Guest: !s.env.OwnsProcess, Version: s.env.Version},
+		MinRevisions: s.env.MinRevisions,
 		CannotGrow:   f.InMemory() || f.Relaxed() || len(f.ListenPeerURLs) == 0 && f.HasFiles(),
 		Tracer:       p.tracer,
 		GRPC:         []grpc.ServerOption{grpc.Creds(shared.Answers.Credentials(s.counted.Credentials(listen.Credentials())))},
@@ -53,14 +53,14 @@ func (s *setup) storeOptions(p prepared, log openLog, shared etcdv3.Shared) stor
 
 // unshared returns the resources of a store that is the only one in its server.
 func (s *setup) unshared() etcdv3.Shared {
-	return etcdv3.Shared{Answers: s.host.newBudget(s.opts.AnswerBudgetBytes)}
+	return etcdv3.Shared{Answers: s.env.newBudget(s.opts.AnswerBudgetBytes)}
 }
 
 // storage describes the place of a log.
 func (s *setup) storage(log store.Log) (o store.Storage, err error) {
 	f := &s.opts
 	client := selfcheck.ClientOf(f)
-	if s.host.OwnsProcess && f.UsesDatabase() && f.BackupDestination().IsSet() {
+	if s.env.OwnsProcess && f.UsesDatabase() && f.BackupDestination().IsSet() {
 		client.Restore = []remedy.Step{s.remedies.IntoEmpty()}
 	}
 	o.Diagnose = func(err error) (string, remedy.Plan) { return diagnose.Database(err, client) }
@@ -201,19 +201,19 @@ const (
 )
 
 // newBudget returns the budget for answers, or nil if it is turned off. size is --answer-budget-bytes.
-func (h Host) newBudget(size int64) *budget.Budget {
+func (e Environment) newBudget(size int64) *budget.Budget {
 	switch {
 	case size < 0:
 		return nil
 	case size == 0:
-		size = h.defaultBudget(machine.AvailableMemory())
+		size = e.defaultBudget(machine.AvailableMemory())
 	}
-	return budget.New(budget.Options{Bytes: size, Logger: h.Logger})
+	return budget.New(budget.Options{Bytes: size, Logger: e.Logger})
 }
 
-func (h Host) defaultBudget(memory int64) int64 {
+func (e Environment) defaultBudget(memory int64) int64 {
 	size := memory / guestBudgetPart
-	if h.OwnsProcess {
+	if e.OwnsProcess {
 		size = memory / budgetPart
 	}
 	return min(max(size, minBudget), maxBudget)

@@ -27,7 +27,7 @@ func (p *Process) successor(ctx context.Context, ended error) (*Process, error) 
 	if t = cmp.Or(t, new(start.Transition)); t.To != start.Misplaced { // that server logs its condition
 		p.logger.Warn("the server begins again", "why", ended.Error())
 	}
-	next := newProcess(p.given, p.host)
+	next := newProcess(p.given, p.env)
 	next.opts.ForceNewCluster = false
 	if interrupted {
 		next.attempt = p.nextAttempt()

@@ -20,7 +20,7 @@ func TestCommandLineHasNoSecrets(t *testing.T) {
 	for owns, secret := range map[bool]string{true: "--endpoint=postgres://user:secret@db", false: "--token=secret"} {
 		os.Args = []string{"program", secret}
 		opts := nt.Must[config.Options](t)(nt.NewMembers(t, 1).Options(0, config.ClusterStateNew, "--enable-pprof"))
-		p := nt.Must[*server.Process](t)(server.Open(t.Context(), opts, server.Host{Logger: slog.New(slog.DiscardHandler), OwnsProcess: owns}))
+		p := nt.Must[*server.Process](t)(server.Open(t.Context(), opts, server.Environment{Logger: slog.New(slog.DiscardHandler), OwnsProcess: owns}))
 		n := &nt.Node{Process: p}
 		stop := nt.Run(t, n)
 		for _, path := range []string{"/debug/vars", "/debug/pprof/cmdline"} {

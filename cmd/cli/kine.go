@@ -95,7 +95,7 @@ func kineLine(word string) *command.ForeignLine {
 func runKine(ctx context.Context, p *command.Program, args []string) error {
 	stopFollowing := func() {}
 	err := kine.Program{
-		Host:    server.Host{OwnsProcess: true},
+		Host:    server.Environment{OwnsProcess: true},
 		Environ: p.Environ, Stdout: p.Stdout, Stderr: p.Stderr, Version: version(), OwnHelp: true,
 		Starting: func(logger *slog.Logger) {
 			LogGRPC(logger)

@@ -163,7 +163,7 @@ func open(ctx context.Context, p *command.Program, opts config.Options, logger *
 	if err != nil {
 		return nil, err
 	}
-	host := server.Host{Logger: logger, OwnsProcess: true}
+	host := server.Environment{Logger: logger, OwnsProcess: true}
 	if selfcheck.RunsAsService() {
 		host.NextStart = installed.ProveNextStart(ctx, p, installed.RunningWith(&opts))
 	}
@@ -251,7 +251,7 @@ func hostFlags() []*command.Section {
 func serveHost(ctx context.Context, p *command.Program, args []string) error {
 	in := config.Input{Args: args, Environ: p.Environ, Host: true}
 	return runServer(ctx, p, in, func(opts config.Options, logger *slog.Logger) (service, error) {
-		return host.Open(ctx, opts, server.Host{Logger: logger, OwnsProcess: true})
+		return host.Open(ctx, opts, server.Environment{Logger: logger, OwnsProcess: true})
 	})
 }
 

@@ -54,7 +54,7 @@ func startHost(t *testing.T, flags ...string) *realHost {
 	if err != nil {
 		t.Fatal(err)
 	}
-	running := nodetest.Must[*host.Host](t)(host.Open(t.Context(), opts, server.Host{Logger: slog.New(slog.DiscardHandler)}))
+	running := nodetest.Must[*host.Host](t)(host.Open(t.Context(), opts, server.Environment{Logger: slog.New(slog.DiscardHandler)}))
 	ended := make(chan error)
 	go func() { ended <- errors.Join(running.Run(t.Context()), running.Close()) }()
 	t.Cleanup(func() {

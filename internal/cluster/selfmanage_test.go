@@ -53,7 +53,7 @@ func (m *managed) start(i int, more ...string) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		p, err := server.Open(ctx, opts, server.Host{Logger: slog.New(slog.DiscardHandler)})
+		p, err := server.Open(ctx, opts, server.Environment{Logger: slog.New(slog.DiscardHandler)})
 		for p != nil {
 			m.running[i].Store(p)
 			ended, last := p.Run(ctx), p

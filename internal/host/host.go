@@ -51,7 +51,7 @@ const catalogConnections = 1
 // Host is one "keelson host".
 type Host struct {
 	settings settings
-	program  server.Host
+	program  server.Environment
 	logger   *slog.Logger
 	catalog  catalog.Catalog
 	database *datastore.Pool // nil without --datastore
@@ -94,7 +94,7 @@ type Host struct {
 }
 
 // Open opens the catalog and binds the sockets. It loads no store. Call Run to serve. The caller must call Close.
-func Open(ctx context.Context, opts config.Options, program server.Host) (*Host, error) {
+func Open(ctx context.Context, opts config.Options, program server.Environment) (*Host, error) {
 	h := &Host{
 		settings: settingsOf(opts), program: program, logger: program.Logger, loading: make(chan struct{}, maxLoading),
 		replacing: make(chan struct{}, maxReplacing),

@@ -73,7 +73,7 @@ func (f *fixture) open(flags ...string) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	return Open(f.t.Context(), opts, server.Host{Logger: slog.New(mined{f: f})})
+	return Open(f.t.Context(), opts, server.Environment{Logger: slog.New(mined{f: f})})
 }
 
 func (f *fixture) start(flags ...string) {

@@ -30,7 +30,7 @@ import (
 // Program holds the settings that the server gets from the program that runs it, such as the environment and the output streams.
 type Program struct {
 	// Host is passed to the server. Run sets its Logger.
-	Host server.Host
+	Host server.Environment
 	// Environ has the KINE_ and KEELSON_ variables.
 	Environ        []string
 	Stdout, Stderr io.Writer

@@ -15,7 +15,7 @@ import (
 // This file starts a server on the store that a takeover has chosen, with the work that kine's file or table then needs.
 
 // StartInPlace is like server.StartInstance. table is what the caller has passed to takeover.Run. It is the zero value if there was no takeover.
-func StartInPlace(ctx context.Context, table takeover.Options, o config.Options, host server.Host) (*server.Instance, error) {
+func StartInPlace(ctx context.Context, table takeover.Options, o config.Options, host server.Environment) (*server.Instance, error) {
 	if table.File != "" {
 		host.Attachments = append(slices.Clip(host.Attachments), keeping(table))
 	}

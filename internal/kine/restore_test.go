@@ -23,7 +23,7 @@ func TestRestoreIfEmpty(t *testing.T) {
 		// start starts a server, and returns the values of kine's key and of Keelson's. It then writes Keelson's key.
 		start := func(d kinetest.Database, place string) (string, error) {
 			c := Config{Endpoint: d.Endpoint(), Listener: "unix://" + shortdir.New(t) + "/s", Flags: nt.RestoreIfEmptyFlags(place)}
-			s, err := Start(await.Context(t), c, Program{Host: server.Host{Logger: new(testlog.Log).Logger()}})
+			s, err := Start(await.Context(t), c, Program{Host: server.Environment{Logger: new(testlog.Log).Logger()}})
 			if err != nil {
 				return "", err
 			}

@@ -390,7 +390,6 @@ func TestGates(t *testing.T) {
 	}
 }
 
-// TestHelp checks that the help lists each flag once, but omits aliases and obsolete flags. It also checks that no line is too long.
 // TestFlagsShown checks that the help lists every flag that has a usage text.
 func TestFlagsShown(t *testing.T) {
 	o := Default()

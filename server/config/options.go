@@ -1,5 +1,6 @@
 // Package config parses and validates etcd's command line.
 //
+// [Load] is the entry point, and runs the next three steps.
 // Parse fills an Options from the arguments, the environment or a configuration file, with etcd's precedence. With a
 // configuration file, arguments and environment are ignored. Setting both a flag and its environment variable is an error.
 // EnsureDefaults derives the unset options. Validate rejects invalid options, with etcd's message if there is one.
@@ -14,8 +15,8 @@
 //   - Flags without an effect (compat.go) cause one warning that says why. Some very old flags are accepted silently, as in etcd.
 //   - Names from older releases of etcd (compat.go) are mapped to their successors, with a warning that names the successor.
 //
-// The package must not know what a server does with the options. It reads no file but the configuration file. VerifyBootstrap
-// may query DNS, and EnsureDefaults may look up this host's address. The package never logs or exits:
+// The package must not know what a server does with the options. It reads the configuration file, and only EncodeShared reads others.
+// VerifyBootstrap may query DNS, and EnsureDefaults may look up this host's address. The package never logs or exits:
 // it returns Warnings instead. It has no goroutines and no locks.
 package config
 

@@ -42,7 +42,7 @@
 //	load       the clients, and the checks of their answers
 //	moments    the check of the backup
 //
-// The product meets them in two packages: internal/base/machine and internal/base/disk. server.Host.Connect leads to simdb.
+// The product meets them in two packages: internal/base/machine and internal/base/disk. server.Environment.Connect leads to simdb.
 //
 // # What it cannot show
 //

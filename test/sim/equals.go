@@ -93,7 +93,7 @@ func (w *world) openDatabase(ctx context.Context, from *simnet.Process, seam fun
 	return w.db.Open(ctx, simdb.Client{Dial: dial, Seam: seam})
 }
 
-// connect implements server.Host.Connect.
+// connect implements server.Environment.Connect.
 func (l *life) connect(ctx context.Context) (equals.Remote, error) {
 	w := l.node.w
 	log, err := w.openDatabase(ctx, l.net, func(at simdb.Moment) {

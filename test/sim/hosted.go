@@ -126,7 +126,7 @@ func (w *world) hostFlags(n *node) []string {
 }
 
 func serveHost(ctx context.Context, opts config.Options, logger *slog.Logger) error {
-	h, err := host.Open(ctx, opts, server.Host{Logger: logger})
+	h, err := host.Open(ctx, opts, server.Environment{Logger: logger})
 	if err != nil {
 		return err
 	}

@@ -186,7 +186,7 @@ func (l *life) serve(ctx context.Context, opts config.Options, logger *slog.Logg
 	if l.node.w.plan.hosted {
 		return serveHost(ctx, opts, logger)
 	}
-	p, err := server.Open(ctx, opts, server.Host{Logger: logger, Connect: l.connect, ShareConditions: l.list.Store})
+	p, err := server.Open(ctx, opts, server.Environment{Logger: logger, Connect: l.connect, ShareConditions: l.list.Store})
 	for p != nil {
 		l.process.Store(p)
 		ended := p.Run(ctx)

@@ -110,7 +110,7 @@ func openTimeMachine(ctx context.Context, past drivers.Log, o timeMachineOptions
 	flags := o.flags()
 	// Any web page in a browser on this machine could use the JSON gateway of an open address.
 	flags.EnableGRPCGateway = len(access.Open) == 0
-	host := server.Host{Logger: logger, OwnsProcess: true, AdvertiseBound: true, SocketMode: 0o600, StopTimeout: stopTimeout}
+	host := server.Environment{Logger: logger, OwnsProcess: true, AdvertiseBound: true, SocketMode: 0o600, StopTimeout: stopTimeout}
 	p, err := server.OpenPast(ctx, flags, host, log)
 	if err != nil {
 		return nil, err

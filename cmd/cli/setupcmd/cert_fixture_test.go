@@ -100,7 +100,7 @@ func (m *certServer) start() *certServer {
 	opts, _, err := config.Load(config.Input{Machine: m.system, Args: []string{"--config-file", m.path("keelson.yaml")}})
 	assert.OK(m.t, err)
 	m.log = new(testlog.Log)
-	host := server.Host{Logger: m.log.Logger()}
+	host := server.Environment{Logger: m.log.Logger()}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {

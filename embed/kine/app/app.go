@@ -28,6 +28,6 @@ func (a *App) Run(args []string) error { return a.RunContext(context.Background(
 func (a *App) RunContext(ctx context.Context, args []string) error {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	p := kine.Program{Host: server.Host{OwnsProcess: true}, Environ: os.Environ(), Stdout: os.Stdout, Stderr: os.Stderr}
+	p := kine.Program{Host: server.Environment{OwnsProcess: true}, Environ: os.Environ(), Stdout: os.Stdout, Stderr: os.Stderr}
 	return p.Run(ctx, args[min(1, len(args)):])
 }

@@ -65,7 +65,7 @@ func Listen(ctx context.Context, config Config) (ETCDConfig, error) {
 	}
 	logger := reason.PlainLogger(cmp.Or(config.Logger, slog.Default()).Handler())
 	config.Listener = kine.DecodeListener(config.Listener)
-	s, err := kine.Start(ctx, config, kine.Program{Host: server.Host{Logger: logger}})
+	s, err := kine.Start(ctx, config, kine.Program{Host: server.Environment{Logger: logger}})
 	if err != nil {
 		return ETCDConfig{}, err
 	}

@@ -5,7 +5,7 @@
 // or killed restore leaves no store. If two restores to the same place overlap, one is refused. Writing needs memory for two batches.
 // Verifying needs memory for the index, as a server does.
 //
-// A state that is a file in etcd's format is copied row by row (copy.go). Of any other state the live keys are copied (copy.go).
+// copy.go copies a file in etcd's format row by row, and only the live keys of any other state.
 package restore
 
 import (

@@ -73,8 +73,8 @@ func (db *simulated) options() config.Options {
 	return opts
 }
 
-func (db *simulated) host() server.Host {
-	return server.Host{Logger: slog.New(slog.DiscardHandler), Connect: func(ctx context.Context) (equals.Remote, error) { return db.Open(ctx, db.client) }}
+func (db *simulated) host() server.Environment {
+	return server.Environment{Logger: slog.New(slog.DiscardHandler), Connect: func(ctx context.Context) (equals.Remote, error) { return db.Open(ctx, db.client) }}
 }
 
 func isReady(running *atomic.Pointer[server.Process]) bool {

@@ -61,7 +61,7 @@ func TestStartWaitsBehindBouncer(t *testing.T) {
 func openInBackground(t *testing.T, url string) (*testlog.Log, <-chan error) {
 	log, opened, ctx, opts := new(testlog.Log), make(chan error, 1), await.Context(t), nt.EqualOptions(t, url)
 	go func() {
-		n, err := server.Open(ctx, opts, server.Host{Logger: log.Logger(), Database: postgres.Options{Patience: time.Millisecond}})
+		n, err := server.Open(ctx, opts, server.Environment{Logger: log.Logger(), Database: postgres.Options{Patience: time.Millisecond}})
 		if err == nil {
 			err = n.Close()
 		}

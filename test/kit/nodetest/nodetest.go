@@ -35,7 +35,7 @@ func Open(ctx context.Context, opts config.Options, logger *slog.Logger) (*Node,
 	if opts.BcryptCost == config.Default().BcryptCost {
 		opts.BcryptCost = 4
 	}
-	p, err := server.Open(ctx, opts, server.Host{Logger: logger, OwnsProcess: true})
+	p, err := server.Open(ctx, opts, server.Environment{Logger: logger, OwnsProcess: true})
 	if err != nil {
 		return nil, err
 	}

@@ -119,7 +119,7 @@ func (s *Site) StartWith(i int, more ...string) {
 	}, s.Flags, more)})
 	assert.OK(s.t, err)
 	s.Logs[i] = new(testlog.Log)
-	host := server.Host{Logger: s.Logs[i].Logger()}
+	host := server.Environment{Logger: s.Logs[i].Logger()}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {

@@ -73,7 +73,7 @@ func startCluster(t *testing.T, size int, dialing ...grpc.DialOption) *cluster {
 }
 
 func serve(ctx context.Context, opts config.Options) error {
-	node, err := server.Open(ctx, opts, server.Host{Logger: slog.New(slog.DiscardHandler)})
+	node, err := server.Open(ctx, opts, server.Environment{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return err
 	}

@@ -77,7 +77,7 @@ func (s *site) start(dir string) (stop func()) {
 		"--backup-continuous=10s", "--backup-keep-for=" + keepFor.String(),
 	}, s.flags...)})
 	assert.OK(t, err)
-	p, err := server.Open(t.Context(), opts, server.Host{Logger: slog.New(slog.DiscardHandler)})
+	p, err := server.Open(t.Context(), opts, server.Environment{Logger: slog.New(slog.DiscardHandler)})
 	assert.OK(t, err)
 	n := &nt.Node{Process: p}
 	stop = nt.Run(t, n)

@@ -15,8 +15,8 @@ import (
 	"github.com/keelson-io/keelson/server/store"
 )
 
-// Host describes the program that a server runs in. It has the settings that have no flag. Only Logger is required.
-type Host struct {
+// Environment describes the program that a server runs in. It has the settings that have no flag. Only Logger is required.
+type Environment struct {
 	Logger *slog.Logger
 	// OwnsProcess lets the server tune the garbage collector, return memory to the system, report the metrics of the process,
 	// and talk to systemd.
@@ -46,16 +46,16 @@ type Host struct {
 }
 
 // schema returns the place of the store in the database of --datastore.
-func (h Host) schema(o *config.Options) datastore.Schema {
-	return datastore.SchemaOf(o, h.Database, h.Logger)
+func (e Environment) schema(o *config.Options) datastore.Schema {
+	return datastore.SchemaOf(o, e.Database, e.Logger)
 }
 
 // connect opens the log of --datastore.
-func (h Host) connect(ctx context.Context, o *config.Options) (equals.Remote, error) {
-	if h.Connect != nil {
-		return h.Connect(ctx)
+func (e Environment) connect(ctx context.Context, o *config.Options) (equals.Remote, error) {
+	if e.Connect != nil {
+		return e.Connect(ctx)
 	}
-	log, err := h.schema(o).Open(ctx)
+	log, err := e.schema(o).Open(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -63,11 +63,11 @@ func (h Host) connect(ctx context.Context, o *config.Options) (equals.Remote, er
 }
 
 // probe tests a new connection to the database of --datastore.
-func (h Host) probe(ctx context.Context, o *config.Options) error {
-	if h.Connect == nil {
-		return h.schema(o).Probe(ctx)
+func (e Environment) probe(ctx context.Context, o *config.Options) error {
+	if e.Connect == nil {
+		return e.schema(o).Probe(ctx)
 	}
-	log, err := h.Connect(ctx)
+	log, err := e.Connect(ctx)
 	if err != nil {
 		return err
 	}
