@@ -152,6 +152,7 @@ type putCommand struct{ keysCommand }
 
 func (c *putCommand) Define(f *command.Flags) {
 	f.Output(keysJSON)
+	c.client.Destructive = true
 	c.client.Define(f)
 }
 

@@ -67,6 +67,7 @@ func (c *quotaSetCommand) Define(f *command.Flags) {
 	f.Own("--each", "apply the limits to each child PREFIX/NAME/ separately, including children that are created later", &l.Each)
 	f.Own("--exact", "limit only the key that equals PREFIX, not other keys that begin with it", &c.exact)
 	f.Output(`the new limits as "quota", and the "previous" ones`)
+	c.Destructive = true
 	c.quotaClient.Define(f)
 }
 
@@ -153,6 +154,7 @@ func (c *quotaRemoveCommand) Define(f *command.Flags) {
 	f.Own("--exact", "remove the quota that was set with --exact", &c.exact)
 	f.DryRun("show the quota", &c.dryRun)
 	f.Output(`the removed limits as "previous"`)
+	c.Destructive = true
 	c.quotaClient.Define(f)
 }
 

@@ -38,6 +38,7 @@ func (c *storeReclaimCommand) Define(f *command.Flags) {
 	f.DryRun("say what would be done", &c.dryRun)
 	f.Output("one object, with sizes in bytes")
 	c.CommandTimeout = reclaim.DefaultTimeout
+	c.Destructive = true // a compaction cannot be undone
 	c.Host.Define(f)
 }
 

@@ -148,6 +148,7 @@ type saveCommand struct {
 func (c *saveCommand) Define(f *command.Flags) {
 	f.Own("--lost-quorum", lostQuorumHelp, &c.lostQuorum)
 	f.Output("the file, its size and the server's version")
+	c.client.Destructive = true // another store's snapshot would replace the last good file
 	c.client.Define(f)
 }
 

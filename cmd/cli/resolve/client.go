@@ -398,9 +398,15 @@ func (c *Client) route(d *etcdclient.Dialer) error {
 	return nil
 }
 
+// namesCaller reports whether the caller has said who it is. --local overrides a certificate in a variable, which is often meant for
+// another server. Without --local that certificate counts, or a restricted user would become root unawares.
+func (c *Client) namesCaller() bool {
+	return c.User != "" || c.flags.Given("cert") || c.CertFile != "" && !For(c.flags).Local()
+}
+
 // borrowPassword logs in as root with the server's file, unless the caller has said who it is.
 func (c *Client) borrowPassword(d *etcdclient.Dialer) {
-	if c.found.RootPasswordFile == "" || c.User != "" || c.flags.Given("cert") {
+	if c.found.RootPasswordFile == "" || c.namesCaller() {
 		return
 	}
 	password, err := readFile(c.found.process, c.found.RootPasswordFile, human.ReadPassword)

@@ -68,20 +68,21 @@ func TestCommandsFindTheLocalServer(t *testing.T) {
 	m.serve("http://"+ports.Address(t), "--backup-to place --backup-continuous 1s")
 	m.await("put a first --local", 0)
 	for _, c := range []commandLine{
-		{cli.Put, "a second"}, {cli.Get, "a"}, {cli.Size, ""}, {cli.QuotaSet, "a --keys 9"}, {cli.QuotaList, ""},
-		{cli.MemberList, ""}, {datacmd.History, "a"}, {datacmd.SnapshotSave, "file"}, {datacmd.Backup, "--backup-to other"},
+		{cli.Get, "a"}, {cli.Size, ""}, {cli.QuotaList, ""},
+		{cli.MemberList, ""}, {datacmd.History, "a"}, {datacmd.Backup, "--backup-to other"},
 	} {
 		m.succeeds(unused, c.command, c.line, found)
 	}
 	for _, c := range []commandLine{
-		{cli.Del, "a"}, {datacmd.Rewind, "a --to 2 --apply"},
+		{cli.Put, "a second"}, {cli.Del, "a"}, {datacmd.Rewind, "a --to 2 --apply"},
+		{cli.QuotaSet, "a --keys 9"}, {cli.QuotaRemove, "a"}, {datacmd.SnapshotSave, "file"},
 		{datacmd.Backup, "--backup-to other --backup-keep 1"}, {datacmd.Backup, "--backup-to other --backup-keep-for 1h"},
 		{cli.MemberAdd, "b --peer-urls http://" + unused}, {cli.MemberRemove, "default"}, {cli.MemberPromote, "default"},
 		{cli.MemberResize, "1 --timeout 100ms"},
 	} {
 		m.findsNothing(unused, c.command, c.line, needsLocal)
 	}
-	m.once("get a --local", 0, "second")
+	m.once("get a --local", 0, "first")
 
 	// Only the connection is found. The server's other settings need --local.
 	m.findsNothing(unused, datacmd.Backup, "", "--backup-to")
@@ -98,7 +99,7 @@ func TestNamedEndpointIsNeverReplaced(t *testing.T) {
 
 	m.serve("http://"+second, "--data-dir second")
 	m.await("put a second --endpoints "+second, 0)
-	m.findsNothing(unused, cli.Put, "a b", "several servers")
+	m.findsNothing(unused, cli.Get, "a", "several servers")
 	m.succeeds(second, cli.Get, "a", "second")
 	m.succeeds(second, cli.Del, "a", "1")
 	m.succeeds(first, cli.Get, "a", "first")
@@ -119,6 +120,12 @@ func TestCredentialsStayWithTheDefaultEndpoint(t *testing.T) {
 	// The server's own password opens it for reading, but not for a delete.
 	m.succeeds(address, cli.Get, "a", found)
 	m.findsNothing(address, cli.Del, "a", needsLocal)
+
+	// A caller with a certificate has said who it is, and does not become root.
+	withCertificate := &machine{t, m.proc, []string{"ETCDCTL_CERT=mine.crt", "ETCDCTL_KEY=mine.key"}}
+	if out, err := withCertificate.withDefault(address, cli.Get, "a"); err == nil || !strings.Contains(out, found) {
+		t.Errorf("want a refusal by the server that was found, got:\n%s", out)
+	}
 }
 
 func TestStoreCommandsFindTheLocalHost(t *testing.T) {
@@ -132,6 +139,7 @@ func TestStoreCommandsFindTheLocalHost(t *testing.T) {
 	const quickly = " --dial-timeout 1ms"
 	for _, c := range []commandLine{
 		{cli.StoreDelete, "red"}, {cli.StoreSuspend, "red"}, {cli.StoreAccept, "red"}, {cli.StoreRestore, "red"}, {cli.StoreRecover, ""},
+		{cli.StoreReclaim, "red"},
 	} {
 		m.findsNothing(unused, c.command, c.line+quickly, needsLocal)
 	}
