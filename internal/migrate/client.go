@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -16,15 +15,10 @@ import (
 	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
-// Client holds the connection options for a server. The fields match etcdctl's flags.
+// Client says how to reach a server. The endpoints of its options do not count, because the place has them.
 type Client struct {
-	CACert, Cert, Key     string
-	InsecureSkipTLSVerify bool
-	// User is name:password, or empty.
-	User string
-	// A duration of 0 sets no limit, and sends no pings. CommandTimeout bounds the wait for each answer.
-	DialTimeout, CommandTimeout, KeepaliveTime, KeepaliveTimeout time.Duration
-	// Dialer takes the place of the other fields. Only keelson migrate --local sets it.
+	etcdclient.Options
+	// Dialer takes the place of the options. Only keelson migrate --local sets it.
 	Dialer *etcdclient.Dialer
 }
 
@@ -35,14 +29,6 @@ func (c Client) dial(ctx context.Context, endpoints string) (*etcdclient.Conn, e
 	return etcdclient.First(endpoints, func(endpoint string) (*etcdclient.Conn, error) { return c.dialOne(ctx, endpoint) })
 }
 
-// Options returns the connection options, without endpoints.
-func (c Client) Options() etcdclient.Options {
-	return etcdclient.Options{
-		CAFile: c.CACert, CertFile: c.Cert, KeyFile: c.Key, SkipVerify: c.InsecureSkipTLSVerify, User: c.User,
-		DialTimeout: c.DialTimeout, CommandTimeout: c.CommandTimeout, KeepaliveTime: c.KeepaliveTime, KeepaliveTimeout: c.KeepaliveTimeout,
-	}
-}
-
 func (c Client) dialOne(ctx context.Context, endpoint string) (*etcdclient.Conn, error) {
 	if !strings.Contains(endpoint, "://") {
 		return nil, noPlace("%q is not a URL", endpoint)
@@ -50,7 +36,7 @@ func (c Client) dialOne(ctx context.Context, endpoint string) (*etcdclient.Conn,
 	if c.Dialer != nil {
 		return c.Dialer.Reach(ctx, endpoint)
 	}
-	o := c.Options()
+	o := c.Options
 	_, secure, _ := o.Target(endpoint) // Open reports an error
 	if !secure {
 		o.CAFile, o.CertFile, o.KeyFile = "", "", "" // they may be meant for the other side
@@ -71,7 +57,7 @@ func (c Client) dialOne(ctx context.Context, endpoint string) (*etcdclient.Conn,
 	case errors.As(err, new(*etcdclient.ConnectError)): // it names the cause
 	case errors.Is(rpctypes.Error(err), rpctypes.ErrUserEmpty):
 		said = fmt.Errorf("%w: authentication is enabled there: give --user NAME:PASSWORD, or --to-user for the target", said)
-	case status.Code(err) == codes.Unavailable && secure && c.Cert == "":
+	case status.Code(err) == codes.Unavailable && secure && c.CertFile == "":
 		said = fmt.Errorf("%w (give the CA of its certificate with --cacert and, if the server requires a client certificate, --cert and --key)", said)
 	}
 	return nil, errors.Join(said, conn.Close())

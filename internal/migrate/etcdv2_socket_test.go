@@ -27,7 +27,7 @@ func TestV2KeysAreFoundThroughASocket(t *testing.T) {
 		} else {
 			server.Start()
 		}
-		keys, err := Client{InsecureSkipTLSVerify: true}.v2Keys(t.Context(), endpoint)
+		keys, err := Client{SkipVerify: true}.v2Keys(t.Context(), endpoint)
 		server.Close()
 		if err != nil || !slices.Equal(keys, []string{"/a"}) {
 			t.Errorf("%s: got %q, %v", endpoint, keys, err)

@@ -431,8 +431,7 @@ func (c Client) v2Keys(ctx context.Context, endpoint string) (keys []string, err
 		endpoint = strings.Replace(scheme, "unix", "http", 1) + "://localhost"
 	}
 	if strings.HasPrefix(endpoint, "https:") {
-		o := c.Options()
-		if transport.TLSClientConfig, err = o.TLS(); err != nil {
+		if transport.TLSClientConfig, err = c.TLS(); err != nil {
 			return nil, err
 		}
 	}

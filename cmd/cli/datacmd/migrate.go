@@ -96,9 +96,9 @@ func (c *migrateCommand) Define(f *command.Flags) {
 	f.Own("--merge", "add to a running server that has keys already. Keys of the same name are overwritten", &o.Merge)
 	resolve.DefineMigration(f, o, &c.fromPassword)
 	f.Own("--to-cacert FILE", "as --cacert, for the target only. If you give --to-cacert, --to-cert, --to-key or --to-user, none of the source's "+
-		"credentials are used for the target", &o.TargetClient.CACert)
-	f.Own("--to-cert FILE", "as --cert, for the target only", &o.TargetClient.Cert)
-	f.Own("--to-key FILE", "as --key, for the target only", &o.TargetClient.Key)
+		"credentials are used for the target", &o.TargetClient.CAFile)
+	f.Own("--to-cert FILE", "as --cert, for the target only", &o.TargetClient.CertFile)
+	f.Own("--to-key FILE", "as --key, for the target only", &o.TargetClient.KeyFile)
 	f.Own("--to-user NAME[:PASSWORD]", "as --user, for the target only", &o.TargetClient.User)
 	f.Own("--name NAME", "for a new data directory: the member's name; '"+o.Member.Name+"' if not given", &o.Member.Name)
 	f.Own("--initial-cluster NAME=URL[,…]", "for a new data directory: the members of the new cluster. Run the command for each member, with the same source", &o.Member.InitialCluster)
@@ -205,7 +205,7 @@ func (c *migrateCommand) resolveCredentials(f *command.Flags) (err error) {
 		}
 	}
 	target := client.ForMigration()
-	target.CACert, target.Cert, target.Key, target.User = o.TargetClient.CACert, o.TargetClient.Cert, o.TargetClient.Key, o.TargetClient.User
+	target.CAFile, target.CertFile, target.KeyFile, target.User = o.TargetClient.CAFile, o.TargetClient.CertFile, o.TargetClient.KeyFile, o.TargetClient.User
 	o.TargetClient = target
 	if c.local != nil {
 		o.Client = migrate.Client{Dialer: c.local}
@@ -322,7 +322,7 @@ func (c *migrateCommand) checkHosted(f *command.Flags) error {
 	case remote:
 		t := o.TargetClient
 		h.Socket = ""
-		h.CAFile, h.CertFile, h.KeyFile = t.CACert, t.Cert, t.Key
+		h.CAFile, h.CertFile, h.KeyFile = t.CAFile, t.CertFile, t.KeyFile
 	}
 	return nil
 }

@@ -6,10 +6,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
-	"github.com/keelson-io/keelson/internal/migrate"
+	"github.com/keelson-io/keelson/internal/etcdclient"
 )
 
 // TestMigrateSecrets checks that passwords can come from files and environment variables.
@@ -19,12 +18,13 @@ func TestMigrateSecrets(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := (migrate.Client{CACert: "ca", Cert: "c", User: "ann:secret", InsecureSkipTLSVerify: true,
-		DialTimeout: 5 * time.Second, KeepaliveTime: 2 * time.Second, KeepaliveTimeout: 6 * time.Second}); c.opts.Client != want || c.opts.To.PasswordFile != "f" || c.opts.From.PasswordFile != "" {
+	want := etcdclient.Defaults()
+	want.CAFile, want.CertFile, want.User, want.SkipVerify, want.Plain = "ca", "c", "ann:secret", true, false
+	if c.opts.Client.Options != want || c.opts.To.PasswordFile != "f" || c.opts.From.PasswordFile != "" {
 		t.Errorf("unexpected result: %+v", c.opts)
 	}
 	c, err = parseMigrate(p, []string{"--from", "https://h:1", "--to", "https://h:2", "--user", "bob:x", "--to-user", "carl:y"})
-	if err != nil || c.opts.Client.User != "bob:x" || c.opts.TargetClient.User != "carl:y" || c.opts.TargetClient.CACert != "" {
+	if err != nil || c.opts.Client.User != "bob:x" || c.opts.TargetClient.User != "carl:y" || c.opts.TargetClient.CAFile != "" {
 		t.Errorf("got options %+v and error %v, want separate credentials for source and target", c.opts, err)
 	}
 	if _, err := parseMigrate(p, []string{"--from", "https://h:1", "--to", "dir:x", "--from-password-file", "f"}); err == nil {

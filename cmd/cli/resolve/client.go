@@ -291,10 +291,10 @@ func (c *Client) ConnectionFlags() (words []string) {
 
 // ForMigration returns the flags as package migrate takes them. The user lacks a password that was given apart.
 func (c *Client) ForMigration() migrate.Client {
-	return migrate.Client{
-		CACert: c.CAFile, Cert: c.CertFile, Key: c.KeyFile, User: c.User, InsecureSkipTLSVerify: c.SkipVerify,
-		DialTimeout: c.DialTimeout, CommandTimeout: c.CommandTimeout, KeepaliveTime: c.KeepaliveTime, KeepaliveTimeout: c.KeepaliveTimeout,
-	}
+	o := c.Options
+	o.Password = ""
+	o.Plain = false // these commands have no --insecure-transport, so only a URL's scheme may turn TLS off
+	return migrate.Client{Options: o}
 }
 
 // The code below leads a client to the server on its own machine.

@@ -311,8 +311,8 @@ func (c *initCommand) previewMigration(ctx context.Context, _ display.Printer, o
 	case o.From.Kind == migrate.Kine, o.From.Kind == migrate.KeelsonDir && strings.HasSuffix(filepath.Clean(o.From.Where), takeover.Suffix):
 		c.limits = limits{requestBytes: takeover.MaxRequestBytes, quota: -1}
 	case o.From.Kind == migrate.Endpoint:
-		client := o.Client.Options()
-		client.Endpoints, client.Machine = o.From.Where, c.p.Machine
+		client := o.Client.Options
+		client.Endpoints = o.From.Where
 		c.askForLimits(ctx, client)
 	}
 	c.limits.fit(plan.Source.Largest, plan.Source.Bytes)
