@@ -5,18 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
-	"github.com/keelson-io/keelson/cmd/cli/installed"
 	"github.com/keelson-io/keelson/cmd/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/picture"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/status/survey"
 	"github.com/keelson-io/keelson/internal/status/top"
 	"github.com/keelson-io/keelson/server/remedy"
-	"github.com/keelson-io/keelson/server/serverinfo"
 )
 
 // Status is "keelson status".
@@ -192,20 +189,6 @@ func (c *statusCommand) explainSilence(ctx context.Context, p *command.Program, 
 	return s
 }
 
-// absence returns the usual words for a machine without a server, unless its package waits to be set up. It adds a fault of the unit.
-func absence(ctx context.Context, p *command.Program, usual string) string {
-	switch s := installed.FindService(ctx, p); {
-	case s == nil:
-	case s.IsNew():
-		return setUp
-	case s.PID != 0: // it runs where the command cannot reach it
-		if found := s.Obstacles(ctx, new(installed.Running)); len(found) > 0 {
-			return usual + "\nkeelson.service runs, but " + found[0].Text + ".\n" + found[0].Plan.At(remedy.Site{Service: serviceName}).String()
-		}
-	}
-	return usual
-}
-
 // askThrough adds a server on this machine that does not answer at its client port.
 func (c *statusCommand) askThrough(ctx context.Context, p *command.Program, e *picture.Evidence, server *resolve.Server) {
 	e.Here = hereOf(server)
@@ -234,90 +217,4 @@ func (c *statusCommand) askWithKey(ctx context.Context, p *command.Program, e *p
 		survey.AsMachine(ctx, e, dir, c.client.SurveyTimeout())
 	}
 	return dir.Self().Name
-}
-
-// askStopped adds the server of the package, and what its next start would do. It returns false if there is none, or if it may run.
-func (c *statusCommand) askStopped(ctx context.Context, p *command.Program, e *picture.Evidence) bool {
-	s := installed.FindService(ctx, p)
-	if s == nil || !s.Stopped() && !s.Failed() && !s.Restarting() || errors.Is(s.Unread, installed.ErrNoSettings) || s.IsNew() {
-		return false
-	}
-	site := remedy.Site{Name: "this machine", Service: serviceName}
-	if s.Unread == nil {
-		site.Name, site.File = s.Options.Name, s.Options.ConfigFile
-	}
-	if name := c.askWithKey(ctx, p, e, pkiDirOf(s)); name != "" {
-		site.Name, site.Alike = name, true
-	}
-	e.Here = &picture.Here{Name: site.Name, Site: site, NextStart: nextStart(ctx, s, nil, site)}
-	return true
-}
-
-// addRunningService adds what the next start of the package's server would do, if the command has asked that server.
-func (c *statusCommand) addRunningService(ctx context.Context, p *command.Program, e *picture.Evidence) {
-	if m, err := resolve.For(p.Flags).Search(); err == nil {
-		addService(ctx, p, e, m.At(c.client.EndpointList()))
-	}
-}
-
-// addService does nothing unless the service runs the given server, which may be nil.
-func addService(ctx context.Context, p *command.Program, e *picture.Evidence, server *resolve.Server) {
-	if server == nil {
-		return
-	}
-	s := installed.FindService(ctx, p)
-	if s == nil || s.PID == 0 || s.PID != server.PID() {
-		return
-	}
-	if e.Here == nil {
-		e.Here = &picture.Here{Name: server.Name}
-	}
-	e.Here.Site = remedy.Site{Name: server.Name, File: s.Options.ConfigFile, Service: serviceName}
-	e.Here.NextStart = nextStart(ctx, s, server, e.Here.Site)
-}
-
-// The code below brings the service on the command's machine into the picture.
-
-const serviceName = "keelson"
-
-// pkiDirOf returns the directory with the machine's key, also if the settings no longer name it.
-func pkiDirOf(s *installed.Service) string {
-	if s.Unread == nil && s.Options.PKIDir != "" {
-		return s.Options.PKIDir
-	}
-	return s.PKIDir
-}
-
-// setUp is what the status says of a new package.
-const setUp = `Keelson is not set up on this machine. To add it to a cluster, run this on a member, and follow its output:
-  keelson member invite
-To create a new cluster, run:
-  keelson init`
-
-// nextStart returns the obstacles for the picture. For a stopped server, each way ends with its start.
-func nextStart(ctx context.Context, s *installed.Service, server *resolve.Server, site remedy.Site) (all []serverinfo.Condition) {
-	var running *installed.Running
-	if server != nil {
-		running = &installed.Running{HasData: !server.Waits(), DataDir: server.Settings.DataDir, PKIDir: server.Settings.PKIDir}
-	}
-	for _, c := range s.Obstacles(ctx, running) {
-		plan := slices.Clone(c.Plan)
-		for i, way := range plan {
-			if running == nil && !setsUp(way) {
-				isRestart := func(s remedy.Step) bool { return s.Action == remedy.ActionRestart }
-				plan[i].Steps = append(slices.DeleteFunc(slices.Clone(way.Steps), isRestart), remedy.Start())
-			}
-		}
-		plan = plan.At(site)
-		all = append(all, serverinfo.Condition{
-			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Text: c.Text, Remedy: plan.Line(site.Name), Plan: plan.Encode(),
-		})
-	}
-	return all
-}
-
-// setsUp reports whether a way ends with keelson init or keelson join, which start the server themselves.
-func setsUp(way remedy.Way) bool {
-	words := way.Steps[len(way.Steps)-1].Words
-	return len(words) > 1 && words[0] == "keelson" && (words[1] == "init" || words[1] == "join")
 }
