@@ -11,7 +11,6 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/status/selfcheck"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/server/serverinfo"
@@ -54,7 +53,7 @@ func (p *Process) show(text serverinfo.Info) error {
 	} else if id := p.Store().Data.Index().Identity().Store; id != 0 && p.opts.BackupContinuous != 0 {
 		text.Settings.Backup.Store = archive.StoreID(id).String()
 	}
-	text.Conditions = selfcheck.ShownConditions(p.conditions.All())
+	text.Conditions = p.conditions.All()
 	return p.info.Show(text)
 }
 

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 )
 
@@ -11,7 +12,7 @@ import (
 func TestNamesStayExact(t *testing.T) {
 	for _, name := range []string{`"a  b"`, `"a b "`, `"a\" b"`, "/mnt/a  b", "a\u00a0b", "a\u3000b"} {
 		for words := range textWidth {
-			var c conditionLine
+			var c condition.Condition
 			c.Text = strings.Repeat("x ", words) + "the key " + name + " is damaged"
 			c.Plan = remedy.Do(remedy.Run(c.Text))
 			got := screen{}.condition(c, "")

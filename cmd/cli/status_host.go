@@ -111,16 +111,13 @@ func (s *hostStatus) String() string {
 	sum := storeStatus{Well: s.Well}
 	for _, group := range grouped(s.Conditions) {
 		c := group[0]
-		line := conditionLine{Name: c.Name, Severity: c.Severity, Since: c.Since, Text: c.Text}
+		line := condition.Condition{Name: c.Name, Since: c.Since, Text: c.Text, Plan: c.Plan}
 		sum.Conditions = append(sum.Conditions, line)
 		where := ""
 		if c.Store != "" {
 			where = " in the store " + c.Store
 		}
 		b.WriteString("\n" + sum.screen.condition(line, where))
-		for _, text := range c.Plan.Screen("", wrap) {
-			b.WriteString("  " + text + "\n")
-		}
 		b.WriteString(alsoIn(group[1:]))
 	}
 	b.WriteString("\n")

@@ -9,8 +9,8 @@ import (
 	"github.com/keelson-io/keelson/cmd/cli/installed"
 	"github.com/keelson-io/keelson/cmd/cli/resolve"
 	"github.com/keelson-io/keelson/internal/cluster/picture"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
-	"github.com/keelson-io/keelson/server/serverinfo"
 )
 
 // This file brings the service on the command's machine into the picture.
@@ -86,7 +86,7 @@ To create a new cluster, run:
   keelson init`
 
 // nextStart returns the obstacles for the picture. For a stopped server, each way ends with its start.
-func nextStart(ctx context.Context, s *installed.Service, server *resolve.Server, site remedy.Site) (all []serverinfo.Condition) {
+func nextStart(ctx context.Context, s *installed.Service, server *resolve.Server, site remedy.Site) (all []condition.Condition) {
 	var running *installed.Running
 	if server != nil {
 		running = &installed.Running{HasData: !server.Waits(), DataDir: server.Settings.DataDir, PKIDir: server.Settings.PKIDir}
@@ -99,10 +99,8 @@ func nextStart(ctx context.Context, s *installed.Service, server *resolve.Server
 				plan[i].Steps = append(slices.DeleteFunc(slices.Clone(way.Steps), isRestart), remedy.Start())
 			}
 		}
-		plan = plan.At(site)
-		all = append(all, serverinfo.Condition{
-			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Text: c.Text, Remedy: plan.Line(site.Name), Plan: plan.Encode(),
-		})
+		c.Plan = plan.At(site)
+		all = append(all, c)
 	}
 	return all
 }

@@ -25,14 +25,14 @@ import (
 type storeStatus struct {
 	Well bool `json:"well"`
 	// Error says why no server has answered.
-	Error      string          `json:"error,omitempty"`
-	Promises   promiseLines    `json:"promises"`
-	Members    []memberStatus  `json:"members"`
-	Keys       *int64          `json:"keys,omitempty"`
-	Backups    []backupStatus  `json:"backups"`
-	Conditions []conditionLine `json:"conditions"`
-	Notes      []string        `json:"notes,omitempty"`
-	cause      error           // of Error
+	Error      string                `json:"error,omitempty"`
+	Promises   promiseLines          `json:"promises"`
+	Members    []memberStatus        `json:"members"`
+	Keys       *int64                `json:"keys,omitempty"`
+	Backups    []backupStatus        `json:"backups"`
+	Conditions []condition.Condition `json:"conditions"`
+	Notes      []string              `json:"notes,omitempty"`
+	cause      error                 // of Error
 	doubts     []string
 	screen     screen
 }
@@ -61,14 +61,8 @@ type backupStatus struct {
 	AgeSeconds *int64 `json:"age_seconds,omitempty"`
 }
 
-type conditionLine struct {
-	health.Entry
-	// Line is the remedy for a shell.
-	Line string `json:"command,omitempty"`
-}
-
 func emptyStatus() *storeStatus {
-	return &storeStatus{Members: []memberStatus{}, Backups: []backupStatus{}, Conditions: []conditionLine{}}
+	return &storeStatus{Members: []memberStatus{}, Backups: []backupStatus{}, Conditions: []condition.Condition{}}
 }
 
 // newStatus judges a picture. The flags are those with which a remedy reaches the store.
@@ -99,23 +93,20 @@ func newStatus(p *picture.Picture, flags []string) *storeStatus {
 func (s *storeStatus) addSilence(err error) {
 	s.Well = false
 	s.Error, s.cause = reason.PlainText(err.Error()), err
-	known := slices.ContainsFunc(s.Conditions, func(c conditionLine) bool { return c.Name == condition.NoLeader })
+	known := slices.ContainsFunc(s.Conditions, func(c condition.Condition) bool { return c.Name == condition.NoLeader })
 	if errors.Is(err, etcdclient.ErrLoginNeedsLeader) && !known { // only a login would tell more
-		e := health.Entry{Name: condition.NoLeader, Severity: condition.Critical, Servers: []string{}, Text: "the server has no leader, so logins and writes fail", Whole: true}
-		e.SetPlan(remedy.Do(remedy.Run("see the cause", "keelson", "status", "--local").On(remedy.AllServers)))
-		s.addConditions([]health.Entry{e}, nil)
-		s.Promises = linesOf(condition.Unanswered("").Despite([]condition.Condition{{Name: e.Name}}))
+		c := condition.Condition{
+			Name: condition.NoLeader, Text: "the server has no leader, so logins and writes fail", Whole: true,
+			Plan: remedy.Do(remedy.Run("see the cause", "keelson", "status", "--local").On(remedy.AllServers)),
+		}
+		s.addConditions([]condition.Condition{c}, nil)
+		s.Promises = linesOf(condition.Unanswered("").Despite([]condition.Condition{c}))
 	}
 }
 
-func (s *storeStatus) addConditions(entries []health.Entry, flags []string) {
-	for _, e := range entries {
-		line := conditionLine{Entry: e}
-		line.Plan = e.Plan.Connected(flags)
-		if len(e.Command) > 0 {
-			line.Line = remedy.Words(slices.Concat(e.Command, flags)).String()
-		}
-		s.Conditions = append(s.Conditions, line)
+func (s *storeStatus) addConditions(all []condition.Condition, flags []string) {
+	for _, c := range all {
+		s.Conditions = append(s.Conditions, c.Connected(flags))
 	}
 }
 
@@ -124,15 +115,15 @@ func (s *storeStatus) addMachine(m *picture.Machine) {
 	if m.Self != nil {
 		line.Addresses = m.Self.Addresses
 	}
-	switch state := m.State(); {
-	case state == picture.Answers:
+	switch {
+	case m.Overview != nil:
 		s.describe(&line, m.Overview)
 	case m.Role == picture.Spare:
 		s.Notes = append(s.Notes, m.Name+" is a spare. It has no vote and no data, and gets both when the cluster needs another voter.")
 	case m.Self != nil && m.Self.Waits != "":
 		line.shown = string(picture.Waiting)
-	case state == picture.Down:
-		line.shown, line.Error = "down", cmp.Or(m.Error, "the server is down")
+	case m.Stopped != nil:
+		line.shown, line.Error = "stopped", "the server is not running"
 	default:
 		line.shown, line.Error = "no answer", cmp.Or(m.Error, "the server has not responded")
 	}
@@ -158,7 +149,7 @@ func (s *storeStatus) describe(m *memberStatus, o *usagepb.OverviewResponse) {
 	}
 	if mode := o.SyncMode; mode.GetIntervalMs() > 0 {
 		m.UnsyncedSeconds = new(mode.UnsyncedMs / 1000)
-		s.Notes = append(s.Notes, fmt.Sprintf("%s has --sync=relaxed, and syncs heartbeats and events within %v. The disk and any continuous backup are %d s behind.",
+		s.Notes = append(s.Notes, fmt.Sprintf("%s has --sync=relaxed, and syncs heartbeats and events within %v. Its disk is %d s behind.",
 			m.Name, time.Duration(mode.IntervalMs)*time.Millisecond, *m.UnsyncedSeconds))
 	}
 	if until := o.SyncMode.GetStrictUntil(); until != "" {
@@ -189,7 +180,7 @@ func (s *storeStatus) addBackup(kind string, overviews []*usagepb.OverviewRespon
 type promiseLine struct {
 	Name  condition.Promise `json:"name"`
 	State condition.State   `json:"state"`
-	// Text explains a promise that is neither kept nor broken. Conditions explain a broken one.
+	// Text says more about the state. Conditions explain a broken promise.
 	Text       string           `json:"text,omitempty"`
 	Conditions []condition.Name `json:"conditions,omitempty"`
 	// LagSeconds and Oldest are the newest and the oldest moment that can be restored.
@@ -257,7 +248,7 @@ func (p promiseLine) finding(now time.Time) (state, detail string) {
 		for _, name := range p.Conditions {
 			names = append(names, string(name))
 		}
-		return state, aside(strings.Join(names, ", "))
+		return state, strings.TrimSuffix(aside(strings.Join(names, ", "))+". "+p.Text, ". ")
 	case p.LagSeconds != nil:
 		return p.reach(now)
 	case p.State == condition.Kept && p.Text != "":
@@ -382,7 +373,7 @@ func (s *storeStatus) scheduledBackup() string {
 }
 
 // reporters returns the words that say where a condition holds, or "" if that is clear.
-func (s *storeStatus) reporters(c conditionLine) string {
+func (s *storeStatus) reporters(c condition.Condition) string {
 	everywhere := c.Name.Kind().OfStore && !slices.ContainsFunc(s.Members, func(m memberStatus) bool { return m.Revision > 0 && !slices.Contains(c.Servers, m.Name) })
 	if len(s.Members) < 2 || c.Whole || everywhere || len(c.Servers) == 0 {
 		return ""
@@ -391,17 +382,17 @@ func (s *storeStatus) reporters(c conditionLine) string {
 }
 
 // condition returns the paragraph of a condition. where follows its severity.
-func (s screen) condition(c conditionLine, where string) string {
-	label, detail := remedy.Capital(string(c.Severity)), string(c.Name)
-	if !c.Since.IsZero() && c.Severity != condition.Advice && !c.Whole {
+func (s screen) condition(c condition.Condition, where string) string {
+	label, detail := remedy.Capital(string(c.Severity())), string(c.Name)
+	if !c.Since.IsZero() && c.Severity() != condition.Advice && !c.Whole {
 		detail += ", since " + picture.Moment(c.Since, s.time())
 	}
 	lines := display.Wrap(where+": "+c.Text+" ("+detail+")", textWidth-len(label)-len(" "))
 	if where != "" {
 		lines[0] = " " + lines[0]
 	}
-	lines = append(lines, c.Plan.Screen(s.here, wrap)...)
-	return s.paint(severityColours[c.Severity], label) + human.Escape(strings.Join(lines, "\n  ")) + "\n"
+	lines = append(lines, c.Screen(s.here, wrap)...)
+	return s.paint(severityColours[c.Severity()], label) + human.Escape(strings.Join(lines, "\n  ")) + "\n"
 }
 
 func (s *storeStatus) verdict() string {
@@ -410,7 +401,7 @@ func (s *storeStatus) verdict() string {
 	}
 	var names []string
 	for _, c := range s.Conditions {
-		if c.Severity != condition.Advice && !slices.Contains(names, string(c.Name)) {
+		if c.Severity() != condition.Advice && !slices.Contains(names, string(c.Name)) {
 			names = append(names, string(c.Name))
 		}
 	}

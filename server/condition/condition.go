@@ -17,6 +17,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -31,25 +32,76 @@ import (
 	"github.com/keelson-io/keelson/server/remedy"
 )
 
-// Condition is a state that needs an operator.
+// Condition is a state that needs an operator. It is the only form of that in memory, and wire.go has the forms that are sent.
 type Condition struct {
 	Name Name
-	// Text is one sentence that says what is wrong. It has no values or secrets.
+	// Text is one sentence that says what was seen. It must be true under every cause that looks the same, and has no values or secrets.
 	Text string
-	// Plan says how to end the condition.
+	// Plan has the ways to end the condition. It is empty unless the reporting part knows the exact steps.
 	Plan remedy.Plan
 	// Reason tells the causes of one condition apart, where a program needs that.
 	Reason reason.Reason
 	// Causes lists the conditions that follow from this one. While it holds, their remedies point to it.
 	Causes []Name
-	// Since is set by List.Set.
+	// Since is set by List.Set. It is zero if it is unknown.
 	Since time.Time
+	// Servers has the names of the servers that report the condition. A List sets its own.
+	Servers []string
+	// Store is the name of a host's store, if the condition is about one.
+	Store string
+	// Whole is set if the text names the machines itself, so that it does not matter who reports it.
+	Whole bool
 
-	here string // the name of the reporting server, which a List sets
+	severity Severity // of a name that only a later release knows
+	client   bool     // see Connected
+}
+
+// Severity says how urgent the condition is.
+func (c Condition) Severity() Severity { return cmp.Or(c.severity, c.Name.Kind().Severity) }
+
+// Advice returns what a screen shows: the sure way of the plan, or else what to find out.
+func (c Condition) Advice() remedy.Plan {
+	if way, ok := c.Plan.Sure(); ok {
+		return remedy.Plan{way}
+	}
+	kind := c.Name.Kind()
+	if kind.FindOut == "" {
+		return c.Plan
+	}
+	return remedy.Quote("Find out "+kind.FindOut, nil)
+}
+
+// Screen returns the advice and the manual's page, for a reader on the machine here. wrap breaks prose into lines, and may be nil.
+func (c Condition) Screen(here string, wrap func(string) []string) []string {
+	var more []string
+	if page := c.Name.Kind().Page; page != "" {
+		more = append(more, "See "+page)
+	}
+	if _, sure := c.Plan.Sure(); !sure && len(c.Plan) > 0 {
+		more = append(more, "keelson status -w json has the commands for each case")
+	}
+	return c.Advice().Or(remedy.Quote(strings.Join(more, ". "), nil)).Screen(here, wrap)
+}
+
+// ways returns the plan, or what to find out if the plan is empty.
+func (c Condition) ways() remedy.Plan {
+	if len(c.Plan) > 0 {
+		return c.Plan
+	}
+	kind := c.Name.Kind()
+	return remedy.Quote("Find out "+kind.FindOut+". See "+kind.Page, nil)
+}
+
+// here returns the machine that a remedy need not name, because its reader is there.
+func (c Condition) here() string {
+	if len(c.Servers) != 1 || c.client {
+		return ""
+	}
+	return c.Servers[0]
 }
 
 // Released returns the remedy in the two fields of the released formats.
-func (c Condition) Released() (text string, command []string) { return c.Plan.Released(c.here) }
+func (c Condition) Released() (text string, command []string) { return c.ways().Released(c.here()) }
 
 // Locate tells the list how its server is run, which completes each plan. It must be called before the list is used.
 func (l *List) Locate(site remedy.Site) { l.site = site }
@@ -58,7 +110,9 @@ func (l *List) Locate(site remedy.Site) { l.site = site }
 func (l *List) Site() remedy.Site { return l.site }
 
 func (l *List) located(c Condition) Condition {
-	c.here = l.site.Name
+	if l.site.Name != "" {
+		c.Servers = []string{l.site.Name}
+	}
 	c.Plan = c.Plan.At(l.site)
 	return c
 }
@@ -67,7 +121,7 @@ func (l *List) located(c Condition) Condition {
 func (c Condition) Error() string { return c.Text + ". " + c.FullRemedy() }
 
 // FullRemedy returns the remedy on one line, with all its commands.
-func (c Condition) FullRemedy() string { return c.Plan.Line(c.here) }
+func (c Condition) FullRemedy() string { return c.ways().Line(c.here()) }
 
 // Words converts a command between its forms in memory and in a message. A key need not be UTF-8.
 func Words[To, From string | []byte](from []From) (to []To) {

@@ -60,3 +60,13 @@ func TestAlertsHaveTheSeverities(t *testing.T) {
 		}
 	}
 }
+
+// A condition without a sure way has only these two.
+func TestEachConditionSaysWhatToFindOut(t *testing.T) {
+	for _, k := range Kinds {
+		file, _, _ := strings.Cut(k.Page, "#")
+		if info, err := os.Stat("../../" + file); err != nil || info.IsDir() || k.FindOut == "" {
+			t.Errorf("%s has the page %q, and says to find out %q: %v", k.Name, k.Page, k.FindOut, err)
+		}
+	}
+}

@@ -18,7 +18,7 @@ import (
 type Promise string
 
 const (
-	// Serves means that a majority commits now, and that a new connection to each advertised URL of a running server would succeed.
+	// Serves means that a request which needs a quorum has just succeeded.
 	Serves Promise = "serves"
 	// Restart means that the files and certificates on the disk would start the server, and that its peers would accept them.
 	Restart Promise = "restart"
@@ -26,6 +26,8 @@ const (
 	Failover Promise = "failover"
 	// Restore means that the destination has an unbroken backup of this store, and that a plain restore would choose it.
 	Restore Promise = "restore"
+	// None is for a proof that only looks for conditions. Its other evidence is ignored.
+	None Promise = ""
 )
 
 // Promises lists the promises in the order in which views show them.

@@ -21,12 +21,7 @@ import (
 // Messages converts conditions for an overview.
 func Messages(conditions []condition.Condition) (all []*usagepb.Condition) {
 	for _, c := range conditions {
-		text, command := c.Released()
-		all = append(all, &usagepb.Condition{
-			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), SinceUnixMs: max(c.Since.UnixMilli(), 0),
-			Text: strings.ToValidUTF8(c.Text, "\ufffd"), Remedy: strings.ToValidUTF8(text, "\ufffd"),
-			Command: condition.Words[[]byte](command), Reason: string(c.Reason), Plan: c.Plan.Encode(),
-		})
+		all = append(all, c.Message())
 	}
 	return all
 }
@@ -39,23 +34,6 @@ func Withhold(c condition.Condition, whom string) condition.Condition {
 	return condition.Condition{Name: c.Name, Since: c.Since, Text: strings.ReplaceAll(c.Name.Kind().Meaning, "`", ""), Plan: remedy.Do(remedy.Tell(whom))}
 }
 
-// Entry is a condition of a store, with the servers that report it. Scripts read its JSON.
-type Entry struct {
-	Name     condition.Name     `json:"name"`
-	Severity condition.Severity `json:"severity"`
-	// Since is zero if it is unknown.
-	Since   time.Time `json:"since,omitzero"`
-	Servers []string  `json:"servers"`
-	Text    string    `json:"text"`
-	Remedy  string    `json:"remedy"`
-	// Command lacks the flags of the connection.
-	Command []string `json:"-"`
-	// Plan is the remedy as data. Remedy and Command follow from it.
-	Plan remedy.Plan `json:"plan"`
-	// Whole is set if the text names the machines itself, so that it does not matter who reports it.
-	Whole bool `json:"-"`
-}
-
 // ServerName returns the name of a server, or its ID if it has not started yet.
 func ServerName(name string, id uint64) string { return cmp.Or(name, fmt.Sprintf("%x", id)) }
 
@@ -64,104 +42,84 @@ func ServerName(name string, id uint64) string { return cmp.Or(name, fmt.Sprintf
 func FromEtcdAPI(o *usagepb.OverviewResponse) bool { return !o.HasConditions }
 
 // Join returns the conditions of all these servers, the most urgent first. What several of them report stands once.
-func Join(overviews ...*usagepb.OverviewResponse) []Entry {
-	all := []Entry{}
+func Join(overviews ...*usagepb.OverviewResponse) []condition.Condition {
+	all := []condition.Condition{}
 	// A condition of the whole store gets the words of the first server. If space is short, the smallest quota decides.
 	byQuota := func(a, b *usagepb.OverviewResponse) int {
 		return cmp.Compare(cmp.Or(a.QuotaBytes, math.MaxInt64), cmp.Or(b.QuotaBytes, math.MaxInt64))
 	}
 	for _, o := range slices.SortedStableFunc(slices.Values(overviews), byQuota) {
-		listed := o.Conditions
 		if FromEtcdAPI(o) {
-			judged := slices.DeleteFunc(Judge(o), func(c condition.Condition) bool { return c.Name == condition.NoBackup })
-			listed = append(Messages(judged), listed...)
-		}
-		for _, m := range slices.Concat(listed, Messages(unequalBackups(o, overviews))) {
-			e := entryOf(m)
-			isCutOff := e.Name == condition.NoLeader || e.Name == condition.AwaitsPartner
-			if leaders := selfNamedLeaders(overviews); isCutOff && len(leaders) > 0 { // such a member would advise a recovery
-				e.SetPlan(besideLeader(e.Plan, leaders[0]))
+			for _, c := range slices.DeleteFunc(Judge(o), func(c condition.Condition) bool { return c.Name == condition.NoBackup }) {
+				all = Add(all, responder(o), c)
 			}
-			all = add(all, responder(o), e)
+		}
+		for _, m := range o.Conditions {
+			all = Add(all, responder(o), condition.FromMessage(m))
 		}
 	}
 	Sort(all)
 	return all
 }
 
-// besideLeader returns the plan of a member that has no leader, although the cluster has one. It keeps only the ways that lose nothing.
-func besideLeader(p remedy.Plan, leader string) remedy.Plan {
-	p = slices.DeleteFunc(slices.Clone(p), func(w remedy.Way) bool { return w.Loses != "" })
-	if len(p) == 0 {
-		p = remedy.Do(remedy.Wait("the server has found the leader").Noting("The network between the members, or another condition, keeps it from that"))
-	}
-	return p.Noting("Do not recover: " + leader + " leads the cluster")
-}
-
-// Add returns the entries with a condition of one more server.
-func Add(all []Entry, server string, m *usagepb.Condition) []Entry {
-	return add(all, server, entryOf(m))
-}
-
-func add(all []Entry, server string, e Entry) []Entry {
-	i := slices.IndexFunc(all, e.same)
+// Add returns the list with a condition of one more server.
+func Add(all []condition.Condition, server string, c condition.Condition) []condition.Condition {
+	shared := c.Name.Kind().OfStore || c.Name == condition.MemberAway
+	// A plan that replaces a server's data is for one machine at a time, so it is never merged.
+	i := slices.IndexFunc(all, func(known condition.Condition) bool {
+		return known.Name == c.Name && (c.Name.Kind().OfStore || known.Text == c.Text && (shared || known.Plan.Alike(c.Plan) && !replacesData(c.Plan)))
+	})
 	if i < 0 {
-		i = len(all)
-		all = append(all, e)
+		c.Servers = []string{server}
+		return append(all, c)
 	}
-	if !e.Since.IsZero() && (all[i].Since.IsZero() || e.Since.Before(all[i].Since)) {
-		all[i].Since = e.Since
+	known := &all[i]
+	if !c.Since.IsZero() && (known.Since.IsZero() || c.Since.Before(known.Since)) {
+		known.Since = c.Since
 	}
-	if e.Name.Kind().OfStore || e.Name == condition.MemberAway {
-		all[i].Plan, _ = all[i].Plan.MergeShared(e.Plan)
+	if shared {
+		known.Plan = known.Plan.MergeShared(c.Plan)
 	} else {
-		all[i].Plan, _ = all[i].Plan.Merge(e.Plan)
+		known.Plan = known.Plan.Merge(c.Plan)
 	}
-	all[i].Servers = append(all[i].Servers, server)
-	slices.Sort(all[i].Servers)
+	known.Servers = slices.Compact(slices.Sorted(slices.Values(append(known.Servers, server))))
 	return all
 }
 
-// Sort puts the most urgent entry first.
-func Sort(all []Entry) {
-	slices.SortStableFunc(all, func(a, b Entry) int {
-		return cmp.Or(slices.Index(condition.Severities, a.Severity)-slices.Index(condition.Severities, b.Severity), a.rank()-b.rank())
-	})
-}
-
-// SetPlan replaces the plan, and the fields that follow from it.
-func (e *Entry) SetPlan(p remedy.Plan) {
-	e.Plan = p
-	e.Remedy, e.Command = p.Released("")
-}
-
-func entryOf(m *usagepb.Condition) Entry {
-	e := Entry{Name: condition.Name(m.Name), Severity: condition.Severity(m.Severity), Text: m.Text, Remedy: m.Remedy, Command: condition.Words[string](m.Command)}
-	e.Plan = remedy.Decode(m.Plan, e.Remedy, e.Command)
-	if m.SinceUnixMs > 0 {
-		e.Since = time.UnixMilli(m.SinceUnixMs).UTC()
-	}
-	return e
-}
-
-func (e Entry) same(other Entry) bool {
-	alike := e.Text == other.Text && e.Remedy == other.Remedy && slices.Equal(e.Command, other.Command)
-	return e.Name == other.Name && (e.Name.Kind().OfStore || alike && (e.Name == condition.MemberAway || !replacesData(e.Plan)))
-}
-
-// replacesData reports whether a plan moves a server's files away, or restores them. Such a plan is for one machine at a time.
+// replacesData reports whether a plan moves a server's files away, or restores them.
 func replacesData(p remedy.Plan) bool {
 	return slices.ContainsFunc(p.Steps(), func(s remedy.Step) bool {
 		return s.Action == remedy.ActionMoveAway || len(s.Words) > 1 && s.Words[1] == "restore"
 	})
 }
 
-// rank puts causes before their effects, as condition.Kinds does.
-func (e Entry) rank() int { return e.Name.Rank() }
+// Sort puts the most urgent condition first, and causes before their effects.
+func Sort(all []condition.Condition) {
+	urgency := func(c condition.Condition) int { return slices.Index(condition.Severities, c.Severity()) }
+	slices.SortStableFunc(all, func(a, b condition.Condition) int { return cmp.Or(urgency(a)-urgency(b), a.Name.Rank()-b.Name.Rank()) })
+}
 
 // Well reports whether there is nothing but advice.
-func Well(entries []Entry) bool {
-	return !slices.ContainsFunc(entries, func(e Entry) bool { return e.Severity != condition.Advice })
+func Well(all []condition.Condition) bool {
+	return !slices.ContainsFunc(all, func(c condition.Condition) bool { return c.Severity() != condition.Advice })
+}
+
+// DropHarmful removes the ways that accept a loss or create a directory, while the destination of a backup or a witness fails.
+// That destination may have what seems lost, and a new directory would hide that its share is not mounted.
+func DropHarmful(all []condition.Condition) {
+	for i, c := range all {
+		blind := slices.ContainsFunc(all, func(other condition.Condition) bool {
+			failing := other.Name == condition.BackupUnmounted || other.Name == condition.BackupFailing || other.Name == condition.WitnessFailing
+			return failing && (other.Store == "" || other.Store == c.Store)
+		})
+		if blind {
+			all[i].Plan = c.Plan.Without(func(w remedy.Way) bool {
+				return w.Loses != "" || slices.ContainsFunc(w.Steps, func(s remedy.Step) bool {
+					return s.Action == remedy.ActionCreate || slices.Contains(s.Words, "accept")
+				})
+			})
+		}
+	}
 }
 
 // Sentence returns the text or the remedy of a condition with a capital letter and a full stop. A program's name stays as it is, and so
@@ -213,27 +171,43 @@ func EvidenceOf(m *usagepb.Promise) condition.Evidence {
 	return e
 }
 
-// JoinPromises returns the promises of a store. Entries are its conditions, and silent names the servers that have not answered.
-func JoinPromises(overviews []*usagepb.OverviewResponse, entries []Entry, silent []string) condition.Answer {
+// JoinPromises returns the promises of a store, given its conditions. silent names the servers that have not answered.
+func JoinPromises(overviews []*usagepb.OverviewResponse, holding []condition.Condition, silent []string) condition.Answer {
 	answer := condition.Answer{}
 	for _, p := range condition.Promises {
 		var all []condition.Evidence
 		for _, o := range overviews {
 			all = append(all, evidenceIn(o, p, len(overviews)+len(silent)))
 		}
-		if p == condition.Restore && slices.ContainsFunc(overviews, makesBackups) {
-			all = slices.DeleteFunc(all, func(e condition.Evidence) bool { return e.State == condition.NotSetUp }) // see unequalBackups
-		}
-		if leaders := selfNamedLeaders(overviews); len(leaders) > 1 && p == condition.Serves {
-			all = append(all, condition.Evidence{State: condition.NotKnown, Text: strings.Join(leaders, " and ") + " each claim to be the leader. If that persists, it is a split brain: stop all but one"})
+		if p == condition.Restore && slices.ContainsFunc(overviews, makesBackups) { // the picture reports a server without one
+			all = slices.DeleteFunc(all, func(e condition.Evidence) bool { return e.State == condition.NotSetUp })
 		}
 		answer[p] = despiteSilence(p, condition.Weigh(all...), silent)
 	}
-	var holding []condition.Condition
-	for _, e := range entries {
-		holding = append(holding, condition.Condition{Name: e.Name})
+	answer = answer.Despite(holding)
+	if i := slices.IndexFunc(overviews, Serves); i >= 0 { // one request that has reached a quorum outweighs any trouble of other servers
+		answer[condition.Serves] = withLeaderOf(overviews[i], overviews)
 	}
-	return answer.Despite(holding)
+	return answer
+}
+
+// Serves reports whether a server has just made a request that needs a quorum.
+func Serves(o *usagepb.OverviewResponse) bool {
+	return evidenceIn(o, condition.Serves, 1).State == condition.Kept
+}
+
+// withLeaderOf returns the evidence of a server that serves. A follower has only read, so its leader's disk must work too.
+func withLeaderOf(serving *usagepb.OverviewResponse, all []*usagepb.OverviewResponse) condition.Evidence {
+	for _, o := range all {
+		leads := slices.ContainsFunc(serving.Servers, func(s *usagepb.Server) bool { return s.Leader && s.MemberId == o.GetResponder().GetMemberId() })
+		cannotWrite := slices.ContainsFunc(evidenceIn(o, condition.Serves, 1).Against, func(c condition.Condition) bool {
+			return c.Name == condition.DiskFull || c.Name == condition.StorageFailing
+		})
+		if leads && cannotWrite && !o.SharedDatabase {
+			return condition.Evidence{State: condition.NotKnown, Text: "a read has succeeded, but the leader " + responder(o) + " could not test a write"}
+		}
+	}
+	return condition.KeptUnless()
 }
 
 // evidenceIn returns what one of a store's servers says about a promise.
@@ -267,42 +241,4 @@ func responder(o *usagepb.OverviewResponse) string {
 
 func makesBackups(o *usagepb.OverviewResponse) bool {
 	return o.ContinuousBackup != nil || o.ScheduledBackup != nil
-}
-
-// selfNamedLeaders returns the members that take themselves for the leader. They answer at different times, so two prove no split brain.
-func selfNamedLeaders(overviews []*usagepb.OverviewResponse) (names []string) {
-	for _, o := range overviews {
-		leads := func(s *usagepb.Server) bool { return s.Leader && s.MemberId == o.GetResponder().GetMemberId() }
-		if len(o.Promises) > 0 && !o.SharedDatabase && slices.ContainsFunc(o.Servers, leads) {
-			names = append(names, responder(o))
-		}
-	}
-	return names
-}
-
-// unequalBackups finds a server that lacks a backup which another has. No server can see that by itself.
-func unequalBackups(o *usagepb.OverviewResponse, all []*usagepb.OverviewResponse) []condition.Condition {
-	if FromEtcdAPI(o) || o.GetResponder().GetRestricted() {
-		return nil
-	}
-	for _, other := range all {
-		set := remedy.Set("backup-continuous", (time.Duration(other.ContinuousBackup.GetIntervalMs()) * time.Millisecond).String())
-		switch {
-		case o.ContinuousBackup == nil && other.ContinuousBackup != nil:
-		case o.ScheduledBackup == nil && other.ScheduledBackup != nil:
-			set = remedy.Set("backup-schedule", "SCHEDULE").Noting("SCHEDULE is that of " + responder(other))
-		default:
-			continue
-		}
-		steps := []remedy.Step{set, remedy.Restart()}
-		if !makesBackups(o) {
-			steps = slices.Insert(steps, 0, remedy.Set("backup-to", "DESTINATION").Noting("DESTINATION is that of "+responder(other)+
-				", whose other backup settings apply too, such as the recipients and how long backups are kept"))
-		}
-		return []condition.Condition{{
-			Name: condition.BackupNotShared, Text: "the server runs without --" + set.Target + ", so that backup stops whenever this server is in charge",
-			Plan: remedy.Do(steps...).At(remedy.Site{Name: responder(o)}),
-		}}
-	}
-	return nil
 }

@@ -2,7 +2,6 @@ package health
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
@@ -25,6 +24,10 @@ func proving(id uint64) *usagepb.OverviewResponse {
 
 func TestJoinPromises(t *testing.T) {
 	type overview = usagepb.OverviewResponse
+	breaks := func(o *overview, name condition.Name) {
+		o.Conditions = Messages([]condition.Condition{{Name: name}})
+		o.Promises[0].State, o.Promises[0].Conditions = string(condition.Broken), []string{string(name)}
+	}
 	for _, c := range []struct {
 		name   string
 		change func(leader, follower *overview)
@@ -32,19 +35,14 @@ func TestJoinPromises(t *testing.T) {
 		want   string
 	}{
 		{"healthy", func(_, _ *overview) {}, nil, "[kept kept kept kept]"},
-		{"a silent member", func(_, _ *overview) {}, []string{"c"}, "[not_known not_known not_known kept]"},
-		{"an older member", func(_, f *overview) { f.Promises = nil }, nil, "[not_shown not_shown not_shown not_shown]"},
+		{"a silent member", func(_, _ *overview) {}, []string{"c"}, "[kept not_known not_known kept]"},
+		{"an older member", func(_, f *overview) { f.Promises = nil }, nil, "[kept not_shown not_shown not_shown]"},
 		{"a newer state", func(_, f *overview) { f.Promises[1].State = "new" }, nil, "[kept not_known kept kept]"},
 		{"nobody in charge", func(l, _ *overview) { l.Promises[3].State = "" }, nil, "[kept kept kept not_known]"},
-		{"two leaders", func(_, f *overview) { f.Servers[0].MemberId = 2 }, nil, "[not_known kept kept kept]"},
-		{"a member without the backup", func(_, f *overview) {
-			f.ContinuousBackup = nil
-			f.Promises[3].State = string(condition.NotSetUp)
-		}, nil, "[kept kept kept broken]"},
-		{"a condition of an older member", func(_, f *overview) {
-			f.Promises = nil
-			f.Conditions = Messages([]condition.Condition{{Name: condition.NoSpace}})
-		}, nil, "[broken not_shown not_shown not_shown]"},
+		{"a follower without a leader", func(_, f *overview) { breaks(f, condition.NoLeader) }, nil, "[kept kept broken kept]"},
+		{"no leader at all", func(l, f *overview) { breaks(l, condition.NoLeader); breaks(f, condition.NoLeader) }, nil, "[broken kept broken kept]"},
+		{"a follower with a full disk", func(_, f *overview) { breaks(f, condition.DiskFull) }, nil, "[kept broken broken kept]"},
+		{"a leader with a full disk", func(l, _ *overview) { breaks(l, condition.DiskFull) }, nil, "[not_known broken broken kept]"},
 	} {
 		all := []*overview{proving(1), proving(2)}
 		c.change(all[0], all[1])
@@ -59,11 +57,22 @@ func TestJoinPromises(t *testing.T) {
 	}
 }
 
-func TestNoRecoveryBesideLeader(t *testing.T) {
-	cutOff := proving(2)
-	cutOff.Servers = nil
-	cutOff.Conditions = Messages([]condition.Condition{{Name: condition.NoLeader, Plan: remedy.Quote("Recover", nil)}})
-	if alone, both := Join(cutOff)[0].Remedy, Join(proving(1), cutOff)[0].Remedy; alone != "Recover" || !strings.Contains(both, "Do not recover: 1 leads") {
-		t.Errorf("the remedy is %q, and %q beside a leader", alone, both)
+func TestNoLossWhileDestinationFails(t *testing.T) {
+	plan := remedy.If("you keep the store", remedy.Run("accept", "keelson", "backup", "accept")).
+		OrIf("you need them", remedy.Run("restore")).Losing("writes").OrIf("it is new", remedy.Create("/mnt/nas")).OrIf("it has moved", remedy.PutBack("/mnt/nas"))
+	for _, c := range []struct {
+		beside condition.Condition
+		ways   int
+	}{
+		{condition.Condition{Name: condition.DiskLow}, 4},
+		{condition.Condition{Name: condition.BackupFailing, Store: "blue"}, 4},
+		{condition.Condition{Name: condition.BackupFailing, Store: "red"}, 1},
+		{condition.Condition{Name: condition.BackupUnmounted}, 1},
+		{condition.Condition{Name: condition.WitnessFailing}, 1},
+	} {
+		all := []condition.Condition{{Name: condition.BuriedWrites, Store: "red", Plan: plan}, c.beside}
+		if DropHarmful(all); len(all[0].Plan) != c.ways {
+			t.Errorf("beside %s of %q the plan is: %v", c.beside.Name, c.beside.Store, all[0].Plan)
+		}
 	}
 }

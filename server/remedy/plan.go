@@ -1,7 +1,8 @@
 // Package remedy describes what an operator must do, as data. All text of a remedy is rendered from a [Plan].
 //
 //   - A step has one typed action, and says on which machines it is done. Its note is a fact, and never an instruction.
-//   - The first way of a plan is the recommended one. A way that gives up data says so in Loses.
+//   - A first way without an If must do no harm under any cause that looks the same: see [Plan.Sure].
+//   - A way that gives up data says so in Loses.
 //   - No program decides by the text of a plan. It looks at the steps, or at the reason of the condition.
 //   - Only a plan that this release cannot read is text without steps: see [Quote].
 //   - Only a step spells a setting, because keelson kine has other flags. A note or the text of a condition describes it in words.
@@ -12,7 +13,9 @@ package remedy
 
 import (
 	"encoding/json"
+	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -73,6 +76,23 @@ func (p Plan) Losing(what string) Plan {
 	return p
 }
 
+// maxSureSteps is what an operator can follow without the manual.
+const maxSureSteps = 3
+
+// openChoice matches a word in capitals that the operator must replace, as in --data-dir=DIR.
+var openChoice = regexp.MustCompile(`^(--[a-z0-9-]+=)?[A-Z][A-Z_]+$`)
+
+// Sure returns the way that an operator may follow without knowing the cause. That is the first way, if it is short and needs no choice.
+func (p Plan) Sure() (_ Way, ok bool) {
+	needsChoice := func(s Step) bool {
+		return s.Action == ActionSet && openChoice.MatchString(s.Value) || slices.ContainsFunc(s.Words, openChoice.MatchString)
+	}
+	if len(p) == 0 || p[0].If != "" || len(p[0].Steps) > maxSureSteps || slices.ContainsFunc(p[0].Steps, needsChoice) {
+		return Way{}, false
+	}
+	return p[0], true
+}
+
 // On returns the step for these machines.
 func (s Step) On(machines ...string) Step {
 	s.Machines = machines
@@ -87,6 +107,9 @@ func (s Step) Noting(fact string) Step {
 
 // Noting returns the plan with one more fact at the end of its first way.
 func (p Plan) Noting(fact string) Plan {
+	if len(p) == 0 {
+		return nil
+	}
 	p = p.Map(func(s Step) Step { return s }) // a copy that may be changed
 	last := &p[0].Steps[len(p[0].Steps)-1]
 	last.Note = strings.TrimPrefix(last.Note+". "+Capital(fact), ". ")
@@ -132,16 +155,24 @@ func (p Plan) Connected(flags []string) Plan {
 	})
 }
 
-// Merge returns one plan for the machines of both, if the plans differ in nothing else. Otherwise it returns p and false.
-func (p Plan) Merge(other Plan) (Plan, bool) { return p.merge(other, "") }
+// Without returns the plan without the ways for which drop is true.
+func (p Plan) Without(drop func(Way) bool) Plan { return slices.DeleteFunc(slices.Clone(p), drop) }
+
+// Alike reports whether two plans differ only in their machines.
+func (p Plan) Alike(other Plan) bool {
+	anywhere := func(s Step) Step { return s.On() }
+	return reflect.DeepEqual(p.Map(anywhere), other.Map(anywhere))
+}
+
+// Merge returns one plan for the machines of both, if the plans are alike. Otherwise it returns p.
+func (p Plan) Merge(other Plan) Plan { return p.merge(other, "") }
 
 // MergeShared is like Merge, for a problem that the machines share. One of them runs each command for all.
-func (p Plan) MergeShared(other Plan) (Plan, bool) { return p.merge(other, ActionRun) }
+func (p Plan) MergeShared(other Plan) Plan { return p.merge(other, ActionRun) }
 
-func (p Plan) merge(other Plan, once Action) (Plan, bool) {
-	anywhere := func(s Step) Step { return s.On() }
-	if !reflect.DeepEqual(p.Map(anywhere), other.Map(anywhere)) {
-		return p, false
+func (p Plan) merge(other Plan, once Action) Plan {
+	if !p.Alike(other) {
+		return p
 	}
 	rest := other.Steps()
 	return p.Map(func(s Step) Step {
@@ -151,7 +182,7 @@ func (p Plan) merge(other Plan, once Action) (Plan, bool) {
 		}
 		slices.Sort(machines)
 		return s.On(slices.Compact(machines)...)
-	}), true
+	})
 }
 
 // Site says how the server on a machine is run.
@@ -180,6 +211,9 @@ func (p Plan) At(site Site) Plan {
 		}
 		if s.Action == ActionSet || s.Action == ActionUnset {
 			s.Spelled = site.Spellings[s.Target]
+			if site.File != "" { // a server with such a file ignores its flags. On another machine the file may be elsewhere
+				s.File = filepath.Base(site.File)
+			}
 		}
 		if own := len(s.Machines) == 0 || slices.Equal(s.Machines, []string{site.Name}); !own && !site.Alike {
 			return s

@@ -75,10 +75,42 @@ func TestDecode(t *testing.T) {
 
 func TestMerge(t *testing.T) {
 	a, b := Do(FreeSpace("/d")).At(Site{Name: "a"}), Do(FreeSpace("/d")).At(Site{Name: "b"})
-	if both, ok := b.Merge(a); !ok || !slices.Equal(both[0].Steps[0].Machines, []string{"a", "b"}) || len(b[0].Steps[0].Machines) != 1 {
+	if both := b.Merge(a); !slices.Equal(both[0].Steps[0].Machines, []string{"a", "b"}) || len(b[0].Steps[0].Machines) != 1 {
 		t.Errorf("got %v from %v", both, b)
 	}
-	if _, ok := a.Merge(Do(FreeSpace("/e"))); ok {
+	if both := a.Merge(Do(FreeSpace("/e")).At(Site{Name: "b"})); len(both[0].Steps[0].Machines) != 1 {
 		t.Error("plans for different disks were merged")
+	}
+}
+
+func TestSure(t *testing.T) {
+	for _, c := range []struct {
+		plan Plan
+		want bool
+	}{
+		{Do(Set("quota-backend-bytes", "8"), Restart(), Run("free space", "keelson", "reclaim")).OrIf("it is lost", Stop()), true},
+		{nil, false},
+		{If("it is lost", Stop()).Or(Do(Start())), false},
+		{Do(Stop(), MoveAway("/d"), Start(), Wait("it serves")), false},
+		{Do(Set("backup-to", "DESTINATION")), false},
+		{Do(Run("restore", "keelson", "restore", "--from=OLD_DATA_DIR")), false},
+	} {
+		if _, got := c.plan.Sure(); got != c.want {
+			t.Errorf("Sure is %v for: %v", got, c.plan)
+		}
+	}
+}
+
+// A server with a file of settings ignores its flags, and so do the others that keelson join has set up.
+func TestSettingOfOtherMachines(t *testing.T) {
+	plan := Do(Set("max-txn-ops", "256").On(AllServers))
+	for site, want := range map[*Site]string{
+		{Name: "a"}:                              "Set --max-txn-ops=256 on each machine",
+		{Name: "a", File: "/srv/a/keelson.yaml"}: `Set "max-txn-ops: 256" in keelson.yaml on each machine`,
+		{Name: "a", File: "/etc/keelson/keelson.yaml", Alike: true}: `Set "max-txn-ops: 256" in /etc/keelson/keelson.yaml on each machine`,
+	} {
+		if got := plan.At(*site).String(); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

@@ -71,7 +71,7 @@ func (w Way) lead(way, step int) string {
 		return "then "
 	case w.If != "":
 		return "if " + w.If + ", "
-	case way > 0:
+	case way > 0 && w.Steps[0].Action != ActionQuote:
 		return "or "
 	}
 	return ""

@@ -7,9 +7,9 @@ import (
 	"encoding/json"
 	"os"
 	"sync"
-	"time"
 
 	"github.com/keelson-io/keelson/internal/destination"
+	"github.com/keelson-io/keelson/server/condition"
 )
 
 // This file has the server info file, in which a server describes itself to the commands on its machine.
@@ -62,8 +62,8 @@ type Info struct {
 	// Spare is set if the server waits only because its cluster needs no further voter.
 	Spare bool `json:"spare,omitempty"`
 	// WaitsFor names the condition that Reason quotes, if there is one.
-	WaitsFor   string      `json:"waits_for,omitempty"`
-	Conditions []Condition `json:"conditions,omitempty"`
+	WaitsFor   string                `json:"waits_for,omitempty"`
+	Conditions []condition.Condition `json:"conditions,omitempty"`
 }
 
 // Settings has the values of the server's flags that commands need too.
@@ -109,18 +109,6 @@ type Backup struct {
 type KeyPair struct {
 	CertFile string `json:"cert_file"`
 	KeyFile  string `json:"key_file"`
-}
-
-// Condition is a state that needs an operator. See package condition.
-type Condition struct {
-	Name     string    `json:"name"`
-	Severity string    `json:"severity"`
-	Since    time.Time `json:"since"`
-	Text     string    `json:"text"`
-	Remedy   string    `json:"remedy"`
-	Command  []string  `json:"command,omitempty"`
-	// Plan is for remedy.Decode.
-	Plan json.RawMessage `json:"plan,omitempty"`
 }
 
 // File is a server's info file. The zero value shows nothing. It is safe for concurrent use.

@@ -21,6 +21,8 @@ type situation struct {
 	*server
 	// way is the index of the way that fits the situation.
 	way int
+	// byHand repairs a fault for which the status has no way, and only says what to find out.
+	byHand func()
 	// hands are the operator's abilities beyond those of everyHand.
 	hands operator.Hands
 	// choices has the operator's value for each word in capitals, such as DIR.
@@ -71,6 +73,9 @@ func (s situation) isCured(name condition.Name) {
 	before, way := s.revisions(), plan[s.way]
 	hands := s.everyHand()
 	maps.Copy(hands, s.hands)
+	if s.byHand != nil {
+		hands = operator.Hands{remedy.ActionQuote: func(remedy.Step, string) { s.byHand() }}
+	}
 	operator.Follow(s.t, name, way, hands)
 	s.ends(name)
 	s.awaitStatus(status.sound)

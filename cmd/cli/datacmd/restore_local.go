@@ -22,7 +22,6 @@ import (
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/server/selfmanage"
-	"github.com/keelson-io/keelson/server/serverinfo"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -157,7 +156,7 @@ func (r *replacement) findSource(ctx context.Context) (err error) {
 	if s := in.running; s != nil && s.Settings.Backup.Store != "" {
 		settings.BackupStore = s.Settings.Backup.Store
 		r.guessed = r.source.Store == "" && in.opts.BackupStore == "" &&
-			slices.ContainsFunc(s.Conditions, func(c serverinfo.Condition) bool { return c.Name == string(condition.SeveralStores) })
+			slices.ContainsFunc(s.Conditions, func(c condition.Condition) bool { return c.Name == condition.SeveralStores })
 	}
 	if r.ownBackup, err = r.source.UseSettings(&settings, in.getenv); err != nil {
 		return err

@@ -99,16 +99,13 @@ func (s *Server) loadClient(files serverinfo.KeyPair, roots *x509.CertPool) (*tl
 
 // CurrentConditions returns the conditions of the info file, and the faults of the TLS files that the server has not noticed yet.
 // A caller that those faults keep out cannot ask the server to check.
-func (s *Server) CurrentConditions(now time.Time) []serverinfo.Condition {
+func (s *Server) CurrentConditions(now time.Time) []condition.Condition {
 	all := slices.Clone(s.Conditions)
 	seen := map[string]bool{} // several flags may name one file
 	add := func(name condition.Name, text string, plan remedy.Plan) {
-		reported := slices.ContainsFunc(s.Conditions, func(c serverinfo.Condition) bool { return c.Name == string(name) })
+		reported := slices.ContainsFunc(s.Conditions, func(c condition.Condition) bool { return c.Name == name })
 		if !reported && !seen[text] {
-			plan = plan.At(remedy.Site{Name: s.Name})
-			all = append(all, serverinfo.Condition{
-				Name: string(name), Severity: string(name.Kind().Severity), Since: now, Text: text, Remedy: plan.Line(s.Name), Plan: plan.Encode(),
-			})
+			all = append(all, condition.Condition{Name: name, Since: now, Text: text, Plan: plan.At(remedy.Site{Name: s.Name})})
 		}
 		seen[text] = true
 	}

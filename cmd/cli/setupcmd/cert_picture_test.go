@@ -16,7 +16,6 @@ import (
 	"github.com/keelson-io/keelson/internal/status/survey"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -55,11 +54,11 @@ func (m *certServer) picture() *picture.Picture {
 }
 
 // awaitVerdict waits until the picture is well, or has a finding of that name.
-func (m *certServer) awaitVerdict(name condition.Name) (v picture.Verdict, found health.Entry) {
+func (m *certServer) awaitVerdict(name condition.Name) (v picture.Verdict, found condition.Condition) {
 	m.t.Helper()
 	await.Success(m.t, "the verdict on "+m.Name, func(context.Context) error {
 		v = m.picture().Judge()
-		if i := slices.IndexFunc(v.Findings, func(e health.Entry) bool { return e.Name == name }); i >= 0 {
+		if i := slices.IndexFunc(v.Findings, func(e condition.Condition) bool { return e.Name == name }); i >= 0 {
 			found = v.Findings[i]
 		} else if name != "" || !v.Well {
 			time.Sleep(time.Second)

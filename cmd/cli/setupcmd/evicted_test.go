@@ -37,8 +37,8 @@ func (m *machine) planOf(name condition.Name) (plan remedy.Plan) {
 		assert.OK(m.t, err)
 		for _, s := range found.Servers {
 			for _, c := range s.Conditions {
-				if c.Name == string(name) && slices.Contains(s.ClientURLs, "https://"+m.address) {
-					plan = remedy.Decode(c.Plan, c.Remedy, c.Command)
+				if c.Name == name && slices.Contains(s.ClientURLs, "https://"+m.address) {
+					plan = c.Plan
 				}
 			}
 		}

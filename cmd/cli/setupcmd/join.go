@@ -17,9 +17,8 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/destination"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/health"
-	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // Join returns "keelson join".
@@ -331,10 +330,8 @@ func (c *joinCommand) checkReached(ctx context.Context) error {
 	return nil
 }
 
-func (c *joinCommand) explain(finding *health.Entry) string {
-	// The address is the operator's choice here, so only the way that opens the port applies.
-	open := remedy.Do(finding.Plan[len(finding.Plan)-1].Steps...)
-	return finding.Text + ".\n" + strings.Join(open.Screen(c.self.Name, nil), "\n")
+func (c *joinCommand) explain(finding *condition.Condition) string {
+	return strings.Join(append([]string{finding.Text + "."}, finding.Advice().Screen(c.self.Name, nil)...), "\n")
 }
 
 func hangUpOnAll(l net.Listener) {

@@ -23,7 +23,6 @@ import (
 	platform "github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -119,7 +118,7 @@ func TestStatusOfAStoppedService(t *testing.T) {
 		assert.OK(t, err)
 		write(t, file, settings)
 		a.run("status").want(t, 1, "\n    systemctl start keelson\n")
-		var status struct{ Conditions []health.Entry }
+		var status struct{ Conditions []condition.Condition }
 		assert.OK(t, json.Unmarshal([]byte(a.run("status", "--local", "-w", "json").want(t, 1, want...).stdout), &status))
 		assert.Equal(t, len(status.Conditions), 1)
 		operator.Follow(t, status.Conditions[0].Name, status.Conditions[0].Plan[0], hands)
@@ -176,9 +175,9 @@ func TestStatusSeesTheUnit(t *testing.T) {
 // followShown carries out one way of the only condition that needs an operator.
 func (m *machine) followShown(shown output, way int, hands operator.Hands) {
 	m.t.Helper()
-	var status struct{ Conditions []health.Entry }
+	var status struct{ Conditions []condition.Condition }
 	assert.OK(m.t, json.Unmarshal([]byte(shown.stdout), &status))
-	found := slices.DeleteFunc(status.Conditions, func(e health.Entry) bool { return e.Severity == condition.Advice })
+	found := slices.DeleteFunc(status.Conditions, func(e condition.Condition) bool { return e.Severity() == condition.Advice })
 	assert.Equal(m.t, len(found), 1)
 	operator.Follow(m.t, found[0].Name, found[0].Plan[way], hands)
 }

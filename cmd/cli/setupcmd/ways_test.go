@@ -15,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
@@ -46,7 +45,7 @@ func (m *machine) way(name condition.Name, phrases ...string) (way remedy.Way) {
 		return !slices.ContainsFunc(phrases, func(phrase string) bool { return !strings.Contains(text, phrase) })
 	}
 	await.Success(m.t, fmt.Sprintf("a way of %s with %q", name, phrases), func(context.Context) error {
-		var status struct{ Conditions []health.Entry }
+		var status struct{ Conditions []condition.Condition }
 		out := m.call("status", "--json")
 		_ = json.Unmarshal([]byte(out.stdout), &status) // the error below has the text
 		for _, c := range status.Conditions {

@@ -8,7 +8,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/selfmanage"
 )
@@ -178,16 +177,16 @@ func (p *Picture) Recovering(r Recovery) (stake string, refusal error) {
 
 // Joining returns a finding for each port of a newcomer that a member has not reached. The newcomer has listened on both, and has
 // these addresses. The result is nil for a port that is open, and for a member that has not tried.
-func Joining(member *View, addresses []string) (peer, client *health.Entry) {
+func Joining(member *View, addresses []string) (peer, client *condition.Condition) {
 	if member == nil || len(member.Others) != 1 {
 		return nil, nil
 	}
 	p := Compose(Evidence{Own: member})
 	newcomer := p.Machines[0]
 	newcomer.Self = &Self{Addresses: addresses}
-	find := func(port Port) *health.Entry {
-		j := &judge{Picture: p, causes: map[string]condition.Name{}}
-		if j.judgePort(newcomer, func(Observation) Port { return port }); len(j.Findings) == 0 {
+	find := func(port Port) *condition.Condition {
+		j := &judge{Picture: p}
+		if j.reportPort(newcomer, func(Observation) Port { return port }); len(j.Findings) == 0 {
 			return nil
 		}
 		return &j.Findings[0]

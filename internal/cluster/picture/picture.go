@@ -1,4 +1,4 @@
-// Package picture puts together what the machines of a cluster say and see, and turns it into findings with their plans.
+// Package picture puts together what the machines of a cluster say and see, and turns it into findings.
 //
 // Each running server describes itself, and reports how it reaches the others: that is its [View]. look.go makes views, and is the only
 // file with I/O. Package survey gathers them. [Compose] joins the evidence into a [Picture], and [Picture.Judge] is the one place that
@@ -6,10 +6,9 @@
 //
 //   - The picture has every machine that any source knows: the members, the record of machines, and the endpoints.
 //   - A machine is down only if no source has a sign of it. A machine that nobody has looked at is unknown, and not down.
-//   - No plan starts a machine that runs, or replaces one that runs.
-//   - A finding names a cause only if some machine has seen that cause.
+//   - A finding says what was seen, and by whom. It names no cause that nobody has seen.
 //   - The store is well only if every machine serves or is a spare, and there is nothing but advice.
-//   - The plans do not together take the data of so many voters that the others have no quorum, unless they name that loss.
+//   - No way starts a machine that runs, or stops a voter that the quorum needs: see harm.go.
 //
 // history.go has the rules for a restore, a rejoin and a recovery.
 //
@@ -23,9 +22,9 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/remedy"
-	"github.com/keelson-io/keelson/server/serverinfo"
 )
 
 // Evidence is what a command has gathered.
@@ -62,7 +61,7 @@ type Here struct {
 	Self *Self
 	// Site and NextStart are for the package's service. NextStart has the reasons for which it would not start.
 	Site      remedy.Site
-	NextStart []serverinfo.Condition
+	NextStart []condition.Condition
 }
 
 // Picture has every machine of a cluster that any source knows.
@@ -120,7 +119,7 @@ type Machine struct {
 	Local   bool
 	Stopped *Here
 	// NextStart is that of Here.
-	NextStart []serverinfo.Condition
+	NextStart []condition.Condition
 }
 
 // Compose joins the evidence.
@@ -268,12 +267,14 @@ func (m *Machine) State() State {
 		return Answers
 	case m.Stopped != nil:
 		return Down
-	case m.Self != nil, m.anyObservation(func(s Observation) bool { return s.Runs }):
+	case m.Self != nil && m.Self.Waits != "", m.anyObservation(func(s Observation) bool { return s.Runs }):
 		return Runs
 	case m.anyObservation(func(s Observation) bool { return s.Connected && s.forMachines().Reach != Refused }): // a killed server seems connected for a moment
 		return Runs
 	case m.anyObservation(func(s Observation) bool { return s.forMachines().Reach == Open }):
 		return Hangs
+	case m.Self != nil: // only its info file has told
+		return Runs
 	case m.anyObservation(func(s Observation) bool { return s.forMachines().fails() }):
 		return Down
 	}
@@ -360,8 +361,8 @@ type Self struct {
 	// Waits says why the server has no client port. It is empty if the server serves.
 	Waits string `json:"waits,omitempty"`
 	// Spare is set if the server waits only because the cluster needs no further voter.
-	Spare      bool                   `json:"spare,omitempty"`
-	Conditions []serverinfo.Condition `json:"conditions,omitempty"`
+	Spare      bool                  `json:"spare,omitempty"`
+	Conditions []condition.Condition `json:"conditions,omitempty"`
 	// NoBackup is set if a spare has looked for a backup, and has found none.
 	NoBackup *NoBackup `json:"no_backup,omitempty"`
 	// Room is set for a spare.
@@ -370,16 +371,15 @@ type Self struct {
 
 // Settings has those of a server's settings that should be the same on all servers of a store.
 type Settings struct {
-	// ElectionTimeout and Heartbeat are set for a server that may be a member of a Raft cluster.
+	// ElectionTimeout is set for a server that may be a member of a Raft cluster.
 	ElectionTimeout time.Duration `json:"election_timeout,omitempty"`
+	// Heartbeat is read only by commands of 0.6, which would otherwise advise an interval of 0.
 	Heartbeat       time.Duration `json:"heartbeat,omitempty"`
 	MaxRequestBytes uint          `json:"max_request_bytes,omitempty"`
 	MaxTxnOps       uint          `json:"max_txn_ops,omitempty"`
 	// Founds is set if the server has peers, with which it would found a cluster.
 	Founds         bool `json:"founds,omitempty"`
 	RestoreIfEmpty bool `json:"restore_if_empty,omitempty"`
-	// LacksBackupKey is set if the server encrypts its backup, and cannot decrypt it.
-	LacksBackupKey bool `json:"lacks_backup_key,omitempty"`
 }
 
 // Room describes the disk on which a spare would keep its data.
@@ -454,7 +454,7 @@ var failures = map[Reach]string{
 	Silent:  "nothing responds there",
 	NoRoute: "no route leads there",
 	NoName:  "DNS gives no address for that name",
-	Foreign: "another program responds there",
+	Foreign: "a program without the key of that machine responds there",
 }
 
 func (p Port) fails() bool { return failures[p.Reach] != "" }

@@ -16,7 +16,6 @@ import (
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/remedy"
-	"github.com/keelson-io/keelson/server/serverinfo"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -206,7 +205,6 @@ func (n *node) self() *Self {
 	s.Site = remedy.Site{Name: n.name, Service: "keelson", Alike: true}
 	election := cmp.Or(n.election, time.Second)
 	s.Settings = &Settings{ElectionTimeout: election, Heartbeat: election / 10, MaxRequestBytes: 1e6, Founds: !n.onPostgres, RestoreIfEmpty: !n.neverRestores}
-	s.Settings.LacksBackupKey = n.neverRestores && n.name == "c"
 	if s.PeerPorts = []string{"2380"}; n.otherPeerPort {
 		s.PeerPorts[0] = "2390"
 	}
@@ -224,7 +222,7 @@ func (n *node) self() *Self {
 	}
 	if n.noDatabase {
 		plan := remedy.Do(remedy.Tell("the administrator"))
-		s.Conditions = []serverinfo.Condition{{Name: string(condition.NoLeader), Severity: "critical", Text: "it has no database", Plan: plan.Encode()}}
+		s.Conditions = []condition.Condition{{Name: condition.NoLeader, Text: "it has no database", Plan: plan}}
 	}
 	if n.seesNoBackup {
 		s.NoBackup = &NoBackup{Place: "/backups"}
@@ -237,7 +235,7 @@ func (n *node) self() *Self {
 	}
 	if n.waitsFor != "" {
 		plan := remedy.Do(remedy.Run("rejoin", "keelson", "member", "accept").On(n.name))
-		s.Conditions = []serverinfo.Condition{{Name: string(n.waitsFor), Severity: "critical", Text: "its data has diverged", Plan: plan.Encode()}}
+		s.Conditions = []condition.Condition{{Name: n.waitsFor, Text: "its data has diverged", Plan: plan}}
 	}
 	return s
 }
@@ -380,7 +378,7 @@ func (w *world) verdict() string {
 	}
 	for _, f := range v.Findings {
 		lines = append(lines, fmt.Sprintf("%s: %s", f.Name, f.Text))
-		for _, line := range f.Plan.Screen("", nil) {
+		for _, line := range f.Advice().Screen("", nil) {
 			lines = append(lines, "  "+line)
 		}
 	}

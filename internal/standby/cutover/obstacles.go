@@ -200,20 +200,20 @@ func (ss *servers) unfit(ctx context.Context) (obstacles []string, _ error) {
 	}
 }
 
-func conditionsAgainst(entries []health.Entry) (obstacles []string) {
+func conditionsAgainst(entries []condition.Condition) (obstacles []string) {
 	for _, e := range entries {
-		if e.Severity != condition.Advice && !slices.Contains(tolerated, e.Name) {
-			obstacles = append(obstacles, fmt.Sprintf("The standby has the condition %s on %s: %s. %s", e.Name, strings.Join(e.Servers, ", "), e.Text, e.Plan))
+		if e.Severity() != condition.Advice && !slices.Contains(tolerated, e.Name) {
+			obstacles = append(obstacles, fmt.Sprintf("The standby has the condition %s on %s: %s. %s", e.Name, strings.Join(e.Servers, ", "), e.Text, e.Advice()))
 		}
 	}
 	return obstacles
 }
 
 // shortDisks is for small disks, on which the store may refuse writes before the disk counts as low.
-func shortDisks(overviews []*usagepb.OverviewResponse, entries []health.Entry) (obstacles []string) {
+func shortDisks(overviews []*usagepb.OverviewResponse, entries []condition.Condition) (obstacles []string) {
 	for _, o := range overviews {
 		name := health.ServerName(o.GetResponder().GetName(), o.GetResponder().GetMemberId())
-		reported := slices.ContainsFunc(entries, func(e health.Entry) bool {
+		reported := slices.ContainsFunc(entries, func(e condition.Condition) bool {
 			return (e.Name == condition.DiskLow || e.Name == condition.DiskFull) && slices.Contains(e.Servers, name)
 		})
 		if d := o.Disk; d != nil && !reported && (disk.Space{Free: d.FreeBytes, Total: d.TotalBytes}).Short() {

@@ -24,7 +24,6 @@ import (
 	"github.com/keelson-io/keelson/server/front"
 	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/remedy"
-	"github.com/keelson-io/keelson/server/serverinfo"
 	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/server/usage"
 )
@@ -71,7 +70,6 @@ func (p *Observer) ownDescription() *picture.Self {
 	s := &picture.Self{Now: o.Machine.Now(), Addresses: picture.OwnAddresses(o.Machine), Site: p.Conditions.Site()}
 	s.Settings = &picture.Settings{
 		MaxRequestBytes: o.MaxRequestBytes, MaxTxnOps: o.MaxTxnOps, Founds: o.Peers != "", RestoreIfEmpty: o.RestoreIfEmpty,
-		LacksBackupKey: len(o.BackupRecipients) > 0 && o.BackupIdentityFile == "",
 	}
 	if o.HasFiles() {
 		s.Settings.ElectionTimeout = o.Election()
@@ -107,7 +105,7 @@ func (p *Observer) Describe(ctx context.Context, q pki.Question) pki.Description
 		self.NoBackup = p.AskSpare(ctx, condition.Question{Effort: condition.Full, Within: spareAnswerTime})
 		self.Room = p.spareRoom()
 	}
-	self.Conditions = ShownConditions(p.Conditions.All())
+	self.Conditions = p.Conditions.All()
 	d := pki.Description{View: picture.View{Observer: p.Flags.Name, Self: self}.Encode()}
 	if serving := p.Serving.Load(); q.ProveMS > 0 && serving != nil && wait.Closed(serving.Ready()) {
 		if o, err := serving.Overview(ctx, q.ProveMS); err == nil {
@@ -278,15 +276,4 @@ func (p *Observer) spareRoom() *picture.Room {
 	dir := config.AbsoluteIfSet(p.Flags.DataDir)
 	space := disk.SpaceOf(disk.NearestExisting(dir))
 	return &picture.Room{Dir: dir, Free: space.Free, Total: space.Total}
-}
-
-// ShownConditions returns conditions in the form that other processes read.
-func ShownConditions(all []condition.Condition) (shown []serverinfo.Condition) {
-	for _, c := range all {
-		text, command := c.Released()
-		shown = append(shown, serverinfo.Condition{
-			Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Since: c.Since, Text: c.Text, Remedy: text, Command: command, Plan: c.Plan.Encode(),
-		})
-	}
-	return shown
 }

@@ -50,7 +50,7 @@ type evidence struct {
 func (e *evidence) findings() []Finding {
 	e.found = []Finding{}
 	all := e.conditions()
-	urgent := slices.IndexFunc(all, func(c health.Entry) bool { return c.Severity != condition.Critical })
+	urgent := slices.IndexFunc(all, func(c condition.Condition) bool { return c.Severity() != condition.Critical })
 	if urgent < 0 {
 		urgent = len(all)
 	}
@@ -131,7 +131,7 @@ func (e *evidence) loops() {
 
 // The code below shows the servers' conditions as findings.
 
-func (e *evidence) conditions() []health.Entry {
+func (e *evidence) conditions() []condition.Condition {
 	var overviews []*usagepb.OverviewResponse
 	for _, a := range e.answers {
 		overviews = append(overviews, a.overview)
@@ -139,7 +139,7 @@ func (e *evidence) conditions() []health.Entry {
 	return health.Join(overviews...)
 }
 
-func (e *evidence) addConditions(entries []health.Entry) {
+func (e *evidence) addConditions(entries []condition.Condition) {
 	for _, c := range entries {
 		switch {
 		case c.Name == condition.NoBackup: // the head of the report says so
@@ -150,8 +150,8 @@ func (e *evidence) addConditions(entries []health.Entry) {
 	}
 }
 
-func (e *evidence) findingOf(c health.Entry) Finding {
-	f := Finding{Kind: cmp.Or(c.Name.Kind().InTop, string(c.Name)), Condition: c.Name, Severity: c.Severity}
+func (e *evidence) findingOf(c condition.Condition) Finding {
+	f := Finding{Kind: cmp.Or(c.Name.Kind().InTop, string(c.Name)), Condition: c.Name, Severity: c.Severity()}
 	here := ""
 	if len(e.Servers) == 1 && len(c.Servers) == 1 {
 		here = c.Servers[0]
@@ -159,7 +159,7 @@ func (e *evidence) findingOf(c health.Entry) Finding {
 	if len(e.Servers) > 1 && (!c.Name.Kind().OfStore || len(c.Servers) < len(e.answers)) {
 		c.Text += " (reported by " + remedy.List(c.Servers) + ")"
 	}
-	plan := withoutTop(c.Plan).Connected(e.flags)
+	plan := withoutTop(c.Advice()).Connected(e.flags)
 	f.Command = remedy.Words(mainCommand(plan)).String()
 	for _, p := range plan.Paragraphs(here) {
 		f.passages = append(f.passages, passage{p.Prose(), p.Command})

@@ -17,7 +17,7 @@ import (
 // Hand does a step on one machine. The machine is "" for a step that can be done anywhere, and may be remedy.AllServers.
 type Hand func(step remedy.Step, machine string)
 
-// Hands has what the operator of a test can do.
+// Hands has what the operator of a test can do. The hand for remedy.ActionQuote finds the cause out, and repairs it.
 type Hands map[remedy.Action]Hand
 
 // Only returns a hand that calls do, if the step has the given target. Any other target fails the test.
@@ -47,7 +47,7 @@ func Follow[Name ~string](tb testing.TB, condition Name, way remedy.Way, hands H
 		if hand == nil && step.Action == remedy.ActionWait {
 			continue
 		}
-		if hand == nil || step.Action == remedy.ActionQuote {
+		if hand == nil {
 			tb.Fatalf("%s: the operator cannot do the step %q (%s)", condition, remedy.Do(step), step.Action)
 		}
 		if len(step.Machines) == 0 {
