@@ -180,7 +180,7 @@ func TestHealWithoutKey(t *testing.T) {
 	var status struct{ Conditions []struct{ Plan remedy.Plan } }
 	assert.OK(t, json.Unmarshal([]byte(run(t, nil, strings.Fields("status -w json"+s.flags)...).stdout), &status))
 	operator.Follow(t, "damaged_value", status.Conditions[0].Plan[0], operator.Hands{remedy.ActionRun: func(step remedy.Step, _ string) {
-		expectOutput(t, 0, strings.Replace(step.Words[1:].String(), "backup.key", key, 1), `healed: key "app/web" at revision 3`)
+		expectOutput(t, 0, strings.Replace(step.Words[1:].String(), "KEY_FILE", key, 1), `healed: key "app/web" at revision 3`)
 	}})
 	s.awaitSound()
 	s.want(0, "get app/web --rev 3", "replicas=1")
@@ -196,9 +196,9 @@ func TestHealFromScheduledSnapshot(t *testing.T) {
 	m := damagedAfter(t, 1, func(s sickStore) { s.want(0, "backup --backup-to "+place) })
 	s, _ := startSick(t, m, "--backup-to="+place, "--backup-schedule=0 0 29 2 *")
 	s.want(1, "get app/web", aboutWeb)
-	remedy := s.awaitDamage(currentWeb, "newest snapshot")
+	remedy := s.awaitDamage(currentWeb, "repair the value from the backup")
 	s.want(0, "del app/web")
-	s.awaitDamage("newest snapshot", "keelson reclaim --up-to=5")
+	s.awaitDamage("repair the value from the backup", "keelson reclaim --up-to=5")
 	nt.Users(t, s.metrics, "ann")
 	expectOutput(t, 1, remedy+" --user=ann:ann", "permission denied")
 	expectOutput(t, 0, remedy+" --user=root:root", "healed")

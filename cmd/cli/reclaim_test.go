@@ -31,7 +31,7 @@ func TestReclaimOldVersions(t *testing.T) {
 	for _, endpoint := range []string{address, withoutService(t, address, "keelson.v1.Usage"), withoutService(t, address, "keelson.v1.History")} {
 		fillToQuota(t, address, 1)
 		wantOutput(t, environ, "reclaim --dry-run", 0, "Would disarm", "would compact the last")
-		wantOutput(t, environ, "status", 1, "no_space", "keelson reclaim")
+		wantOutput(t, environ, "status", 1, "no_space", `"/app/cache/0"`, "keelson reclaim")
 		wantOutput(t, endpointEnviron(endpoint), "reclaim", 0, "Disarmed", "must list again")
 		mustRun(t, environ, "put a 1", "put a 2")
 		wantOutput(t, environ, "reclaim -w json", 0, `"done":true,"dry_run":false,"databases"`) // no compaction
@@ -42,10 +42,11 @@ func TestReclaimLiveKeys(t *testing.T) {
 	address := nt.ServeNode(t, reclaimQuota, "--history-retention=1h", "--listen-peer-urls="+nt.FreeURL(t))
 	environ := endpointEnviron(address)
 	fillToQuota(t, address, 1000)
+	wantOutput(t, environ, "status", 1, "no_space", `"/app/cache/"`, "quota-backend-bytes")
 	for _, args := range []string{"reclaim --dry-run", "reclaim"} {
-		wantOutput(t, environ, args, 1, "writes still fail", "keelson del --dry-run --prefix /app/cache/\n")
+		wantOutput(t, environ, args, 1, "writes still fail", "/app/cache/ has")
 	}
-	wantOutput(t, environ, "reclaim -w json", 1, `"command":"keelson del --dry-run --prefix /app/cache/"`, `"action":"set","target":"quota-backend-bytes"`)
+	wantOutput(t, environ, "reclaim -w json", 1, `"prefix":"/app/cache/"`, `"command":"keelson size"`, `"action":"set","target":"quota-backend-bytes"`)
 	mustRun(t, environ, "del --prefix /app/cache/")
 	wantOutput(t, environ, "reclaim", 0, "Disarmed", "--history-retention keeps")
 	mustRun(t, environ, "put a 1")

@@ -70,7 +70,7 @@ func TestTopNamesTheCulprits(t *testing.T) {
 	if got := run(t, environ, strings.Fields(pasted)...); got.code != 0 {
 		t.Fatalf("%s: got %+v", pasted, got)
 	}
-	if got := run(t, environ, "top"); !strings.Contains(got.stdout, `The prefix "/registry/secrets/a/" has used`) {
+	if got := run(t, environ, "top"); !strings.Contains(got.stdout, `"/registry/secrets/a/" has used`) {
 		t.Errorf("after %s: got %+v, want a finding about the quota", pasted, got)
 	}
 	page := filepath.Join(t.TempDir(), "top.html")

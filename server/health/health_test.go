@@ -7,8 +7,11 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 const minute, now = 60_000, 1000 * minute
@@ -98,7 +101,7 @@ func TestNoSpaceNamesBothSteps(t *testing.T) {
 	o := well("a")
 	o.Alarms = []*usagepb.RaisedAlarm{{Type: "NOSPACE"}}
 	found := Judge(o)
-	if len(found) != 1 || !strings.Contains(found[0].FullRemedy(), "--quota-backend-bytes=2000000000") || !strings.Contains(found[0].Error(), "disarm") {
+	if len(found) != 1 || !strings.Contains(found[0].FullRemedy(), "--quota-backend-bytes=2000000000") || !strings.Contains(found[0].Error(), "keelson reclaim") {
 		t.Errorf("got %v, want the advice to make room and to disarm the alarm", found)
 	}
 	for _, o.LiveBytes = range []int64{0, o.QuotaBytes} {
@@ -108,15 +111,42 @@ func TestNoSpaceNamesBothSteps(t *testing.T) {
 	}
 }
 
-func TestNoSpaceFollowsTheSmallestQuota(t *testing.T) {
-	for quota, want := range map[int64]string{1e6: "--quota-backend-bytes=600000000", 8: "means 8 bytes"} {
-		a, b := well("a"), well("b")
-		b.QuotaBytes = quota
-		for _, o := range []overview{a, b} {
-			o.Alarms, o.LiveBytes = []*usagepb.RaisedAlarm{{Type: "NOSPACE"}}, 200e6
+// A plan for all servers would lower the quota of a server that has a larger one, or none.
+func TestRaisedQuotaIsOnlyTheServersOwn(t *testing.T) {
+	for quota, want := range map[int64]string{300e6: "600000000", 1e6: "512000000", 8: "2147483648", 0: ""} {
+		o := well("a")
+		o.Servers = append(o.Servers, &usagepb.Server{Name: "b"})
+		o.Alarms, o.LiveBytes, o.QuotaBytes = []*usagepb.RaisedAlarm{{Type: "NOSPACE"}}, 250e6, quota
+		var got string
+		for _, step := range Judge(o)[0].Plan.At(remedy.Site{Name: "a"}).Steps() {
+			if step.Target == QuotaSetting {
+				got = step.Value
+			}
+			if !step.Connects && !slices.Equal(step.Machines, []string{"a"}) {
+				t.Errorf("with the quota %d, a step is for %v", quota, step.Machines)
+			}
 		}
-		if first := Join(a, b)[0].Plan[:1].String(); !strings.Contains(first, want) {
-			t.Errorf("got %s, want %s", first, want)
+		if got != want {
+			t.Errorf("the quota %d becomes %q, want %q", quota, got, want)
 		}
+	}
+}
+
+// keelson reclaim frees nothing there, so the status would repeat that advice for ever.
+func TestStoreFullOfSmallKeysNeedsAHigherQuota(t *testing.T) {
+	o := well("a")
+	o.SizeBytes, o.SizeInUseBytes, o.LiveBytes = 950e6, 950e6, 400e6
+	if first := Judge(o)[0].Plan[0]; first.Steps[0].Target != QuotaSetting || len(first.Steps) != 3 {
+		t.Errorf("got %v", remedy.Plan{first})
+	}
+}
+
+// The member with the alarm may have the only good copy.
+func TestCorruptMemberIsReplacedOnlyByChoice(t *testing.T) {
+	o := well("a")
+	o.Alarms = []*usagepb.RaisedAlarm{{Type: "CORRUPT", MemberId: 3}}
+	s := Setup{Self: 1, Members: []*pb.Member{{ID: 1}, {ID: 2}, {ID: 3}}, Rejoins: true}
+	if plan := s.Judge(o)[0].Plan; len(plan) != 1 || plan[0].If == "" {
+		t.Errorf("got %v", plan)
 	}
 }

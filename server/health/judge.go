@@ -68,12 +68,15 @@ func (j *judge) report(name condition.Name, text string, plan remedy.Plan) {
 	j.found = append(j.found, condition.Condition{Name: name, Text: text, Plan: plan})
 }
 
-// change returns the steps that give all servers a setting.
-func (j *judge) change(set remedy.Step) []remedy.Step {
+// change returns the steps that give all servers some settings.
+func (j *judge) change(settings ...remedy.Step) []remedy.Step {
+	steps := append(settings, remedy.Restart())
 	if len(j.Servers) > 1 {
-		return []remedy.Step{set.On(remedy.AllServers), remedy.Restart().On(remedy.AllServers)}
+		for i := range steps {
+			steps[i] = steps[i].On(remedy.AllServers)
+		}
 	}
-	return []remedy.Step{set, remedy.Restart()}
+	return steps
 }
 
 // age returns the time since a moment on the server's clock.
@@ -91,57 +94,75 @@ func (j *judge) ofQuota(bytes int64) float64 {
 
 func size(bytes int64) string { return humanize.Bytes(uint64(max(bytes, 0))) }
 
-// NoLeader is the condition of a member without a leader. The member itself has a better plan, which names the machines.
-var NoLeader = condition.Condition{
-	Name: condition.NoLeader, Text: "the server has no leader, so writes fail",
-	Plan: remedy.If("members are down", remedy.Start().On("those members")).
-		OrIf("all members are running", remedy.Open("the peer port", "the other members").On(remedy.AllServers).
-			Noting("docs/emergencies/no-leader.md says what to do if quorum is lost for good")),
-}
+func (j *judge) hasLeader() bool { return slices.ContainsFunc(j.Servers, (*usagepb.Server).GetLeader) }
 
 func (j *judge) leader() {
-	switch {
-	case slices.ContainsFunc(j.Servers, (*usagepb.Server).GetLeader):
-	case j.SharedDatabase:
-		j.found = append(j.found, condition.Condition{
-			Name: condition.NoLeader, Text: "the server has no connection to its database, so writes fail",
-			Plan: remedy.Do(remedy.StartOther(remedy.Database)).OrIf("the database is running", remedy.Open(remedy.Database, "this server")),
-		})
-	default:
-		j.found = append(j.found, NoLeader)
+	if j.hasLeader() {
+		return
 	}
+	text := "the server has no leader, so writes fail"
+	if j.SharedDatabase {
+		text = "the server cannot use its database, so writes fail"
+	}
+	var seen string
+	var plan remedy.Plan
+	if j.setup.WhyNoLeader != nil {
+		seen, plan = j.setup.WhyNoLeader()
+	}
+	if seen != "" {
+		text += ": " + seen
+	}
+	j.report(condition.NoLeader, text, plan)
 }
 
 func (j *judge) alarmed(kind string) bool {
 	return slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == kind })
 }
 
+// QuotaSetting is the setting that limits the whole store.
+const QuotaSetting = "quota-backend-bytes"
+
+// raiseQuota changes only this server, because another may have a larger quota. The value depends little on the size, so that servers
+// with equal quotas have equal plans, which a view then merges.
 func (j *judge) raiseQuota() []remedy.Step {
-	if j.QuotaBytes > 0 && j.QuotaBytes < 1024 { // not even an empty store fits
-		note := fmt.Sprintf("The present value means %d bytes, because it has no unit", j.QuotaBytes)
-		return j.change(remedy.Set("quota-backend-bytes", fmt.Sprint(max(2<<30, 2*j.SizeBytes))).Noting(note))
+	const tiny, usual = 1024, 2 << 30
+	quota := 2 * j.QuotaBytes
+	if j.QuotaBytes < tiny { // not even an empty store fits
+		quota = usual
 	}
-	return j.change(remedy.Set("quota-backend-bytes", fmt.Sprint(2*max(j.QuotaBytes, j.SizeBytes))))
+	for float64(j.SizeBytes) >= mostlyLive*float64(quota) {
+		quota *= 2
+	}
+	return []remedy.Step{remedy.Set(QuotaSetting, fmt.Sprint(quota)), remedy.Restart()}
 }
 
-// makeRoom is the plan for a store at its quota. A small size of the current keys does not show that keelson reclaim is enough: their
-// rows take more, and another member may have less room.
+// makeRoom is the plan for a store at its quota.
 func (j *judge) makeRoom() remedy.Plan {
-	deleting := func(clause string) remedy.Plan {
-		return Reclaim(clause, remedy.DeleteKeys("the largest prefixes").Noting("keelson size lists them")).Losing("those keys, and the old versions of all keys")
+	if j.QuotaBytes <= 0 { // another server has raised the alarm
+		return Reclaim("")
 	}
-	if j.ofQuota(j.LiveBytes) >= mostlyLive {
-		return Reclaim("", j.raiseQuota()...).Or(deleting("you can do without some keys"))
+	// The rows of small keys take much more than their bytes. So a store can be full of current keys that add up to far less.
+	littleToFree := j.OldBytes+j.Retained.GetBytes() < j.LiveBytes/10 && j.ofQuota(j.SizeInUseBytes) >= NearlyFull
+	if j.ofQuota(j.LiveBytes) >= mostlyLive || littleToFree {
+		return Reclaim("", j.raiseQuota()...)
 	}
-	return Reclaim("").Or(Reclaim("that frees too little", j.raiseQuota()...)).Or(deleting("it frees too little, and you can do without some keys"))
+	return Reclaim("").Or(Reclaim("that frees too little", j.raiseQuota()...))
 }
 
-// becauseOfLive continues the text of a condition, if the current keys fill the store.
-func (j *judge) becauseOfLive() string {
-	if j.ofQuota(j.LiveBytes) >= mostlyLive {
-		return ", and the current keys alone take " + size(j.LiveBytes)
+// largest continues the text of a condition with what takes the space. keelson reclaim removes that evidence, but the log keeps the text.
+func (j *judge) largest() string {
+	p := j.setup.Largest
+	if p == nil {
+		return ""
 	}
-	return ""
+	all, kind := "the current keys take "+size(j.LiveBytes), "prefix"
+	if p.Old {
+		all = "old versions take " + size(j.OldBytes)
+	}
+	if p.IsKey {
+		kind = "key"
+	}
+	return fmt.Sprintf("; %s, of which the %s %.200q has %s", all, kind, p.Name, size(p.Bytes))
 }
 
 func (j *judge) alarms() {
@@ -152,7 +173,11 @@ func (j *judge) alarms() {
 		j.report(condition.Corrupt, "the alarm CORRUPT is raised"+j.corruptMembers(), j.replaceCorrupt())
 	}
 	if j.alarmed("NOSPACE") {
-		j.report(condition.NoSpace, "the alarm NOSPACE stops all writes until keelson reclaim disarms it"+j.becauseOfLive(), j.makeRoom())
+		text := "the alarm NOSPACE stops all writes"
+		if j.ofQuota(j.SizeBytes) >= NearlyFull {
+			text += ", and the quota is " + size(j.QuotaBytes)
+		}
+		j.report(condition.NoSpace, text+j.largest(), j.makeRoom())
 	}
 }
 
@@ -188,32 +213,24 @@ func (j *judge) isCorrupt(member uint64) bool {
 	return slices.ContainsFunc(j.Alarms, func(a *usagepb.RaisedAlarm) bool { return a.Type == "CORRUPT" && a.MemberId == member })
 }
 
-func (j *judge) replaceCorrupt() remedy.Plan {
-	const onlyCopy = "if the other members have lately lost their disks, the data that you move away is the only copy: see docs/emergencies/damaged.md"
+// replaceCorrupt leaves the choice to the operator. The member that differs from the others may have the only good copy.
+func (j *judge) replaceCorrupt() (plan remedy.Plan) {
 	members := j.setup.Members
-	if len(members) == 0 {
-		return remedy.Quote("Replace the member whose data differs from the others, and keep its data directory. "+remedy.Capital(onlyCopy), nil)
-	}
 	corrupt := slices.DeleteFunc(slices.Clone(members), func(m *pb.Member) bool { return !j.isCorrupt(m.ID) })
-	if len(corrupt) == 0 && !j.isCorrupt(0) && !j.SharedDatabase { // the alarm is that of a removed member. 0 stands for all members
-		return remedy.Do(j.disarm())
-	}
-	if len(corrupt) == 0 || 2*len(corrupt) > len(members) || j.SharedDatabase {
-		var plan remedy.Plan
+	ofAll := j.isCorrupt(0) || j.SharedDatabase // 0 stands for all members
+	switch {
+	case len(members) == 0: // a client judges etcd
+	case len(corrupt) == 0 && !ofAll: // the alarm is that of a removed member
+		plan = remedy.Do(j.disarm())
+	case ofAll || 2*len(corrupt) > len(members):
 		if r := j.setup.Restorer; r != nil {
 			plan = remedy.If("you have a backup from before the damage", r.Earlier()...).Losing("the writes after the moment that you restore")
 		}
-		return plan.OrIf("the alarm was raised by hand, and the data is intact", j.disarm())
+		plan = plan.OrIf("the alarm was raised by hand, and the data is intact", j.disarm())
+	case j.setup.Rejoins:
+		plan = remedy.If("the other members have the right data", j.setup.Rebuild(corrupt[0])...)
 	}
-	var steps []remedy.Step
-	for _, m := range corrupt {
-		steps = append(steps, j.setup.Rebuild(m)...)
-	}
-	steps[slices.IndexFunc(steps, func(s remedy.Step) bool { return s.Action == remedy.ActionMoveAway })].Note = onlyCopy
-	if !j.setup.Rejoins { // the alarm outlasts the removal of its member
-		steps = append(steps, j.disarm())
-	}
-	return remedy.Do(steps...)
+	return plan
 }
 
 func (j *judge) isFence(a *usagepb.RaisedAlarm) bool {
@@ -244,16 +261,21 @@ func FullSoon(o *usagepb.OverviewResponse) bool {
 	return fullIn > 0 && fullIn < limit.Milliseconds() && o.Growth.GetMeasuredMs() >= minMeasured.Milliseconds()
 }
 
+// Full reports whether no_space or nearly_full holds. Their texts need Setup.Largest.
+func Full(o *usagepb.OverviewResponse) bool {
+	j := &judge{OverviewResponse: o}
+	return j.alarmed("NOSPACE") || j.ofQuota(j.SizeBytes) >= NearlyFull
+}
+
 func (j *judge) fullness() {
 	switch {
 	case j.alarmed("NOSPACE"):
 	case j.ofQuota(j.SizeBytes) >= NearlyFull:
-		j.report(condition.NearlyFull, fmt.Sprintf("the store uses %d%% of its quota%s", j.SizeBytes*100/j.QuotaBytes, j.becauseOfLive()), j.makeRoom())
+		j.report(condition.NearlyFull, fmt.Sprintf("the store uses %d%% of its quota%s", j.SizeBytes*100/j.QuotaBytes, j.largest()), j.makeRoom())
 	case FullSoon(j.OverviewResponse):
 		fullIn := time.Duration(j.Growth.GetFullInMs()) * time.Millisecond
 		j.report(condition.FullSoon, "at this rate the store will be full in "+human.Roughly(fullIn),
-			remedy.Do(remedy.Call("find the client that writes the most", "keelson", "top", "--once"), remedy.Throttle("that client")).
-				OrIf("the growth is intended", j.raiseQuota()...))
+			remedy.Do(remedy.Call("find the client that writes the most", "keelson", "top", "--once")).OrIf("the growth is intended", j.raiseQuota()...))
 	}
 }
 
@@ -288,32 +310,19 @@ func (j *judge) waste() {
 	switch {
 	case j.OldBytes < OldBytesLimit(j.OverviewResponse):
 	case j.lacksCompaction():
-		j.report(condition.NoCompaction, fmt.Sprintf("the store has not been compacted for %s, and old versions take %s", human.Roughly(j.uncompacted()), size(j.OldBytes)),
+		j.report(condition.NoCompaction, "the store has not been compacted for "+human.Roughly(j.uncompacted())+j.largest(),
 			remedy.Do(slices.Insert(j.change(remedy.Set("auto-compaction-retention", "5m")), 0, reclaim)...).Losing(oldVersions))
 	default:
-		j.report(condition.OldBytes, fmt.Sprintf("old versions take %s, more than the live keys", size(j.OldBytes)),
-			remedy.Do(reclaim.Noting("they pile up again unless the store is compacted more often")).Losing(oldVersions))
+		j.report(condition.OldBytes, "the store has more old versions than current data"+j.largest(), Reclaim(""))
 	}
 	if kept := j.Retained.GetBytes(); j.ofQuota(kept) >= half {
-		j.report(condition.Retained, "history that is kept after compaction takes "+size(kept), j.keepLess())
+		j.report(condition.Retained, "history that is kept after compaction takes "+size(kept), nil)
 	}
 	// Postgres estimates the size in use from the number of rows, which can be less than the keys take.
 	if free := j.SizeBytes - max(j.SizeInUseBytes, j.LiveBytes); free >= j.much() && free > j.SizeInUseBytes {
 		j.report(condition.FreeSpace, fmt.Sprintf("%s of the database's %s are free space", size(free), size(j.SizeBytes)),
 			remedy.Do(remedy.Call("compact and defragment the database", reclaim.Words...)).Losing(oldVersions))
 	}
-}
-
-func (j *judge) keepLess() remedy.Plan {
-	retention := time.Duration(j.Retained.GetRetentionMs()) * time.Millisecond
-	switch {
-	case j.ContinuousBackup.GetFailing():
-		return remedy.Do(remedy.Follow(condition.BackupFailing))
-	case retention == 0:
-		return remedy.Do(remedy.Wait("the continuous backup has caught up"))
-	}
-	set := remedy.Set("history-retention", "DURATION").Noting("DURATION must be less than the present " + human.Roughly(retention))
-	return remedy.Do(j.change(set)...).Losing("the older history, for keelson history and keelson rewind")
 }
 
 func (j *judge) syncs() {
@@ -330,23 +339,21 @@ func (j *judge) syncs() {
 		return
 	}
 	if j.SharedDatabase {
-		j.report(condition.SlowDisk, "a commit takes "+slow, remedy.Do(remedy.FasterDisk(remedy.Database).Noting("a slow network to the database has the same effect")))
+		j.report(condition.SlowDisk, "a commit in the database takes "+slow, nil)
 		return
 	}
-	dir := remedy.DataDirectory
-	if dirs := j.setup.Dirs; len(dirs) > 0 {
-		dir = dirs[len(dirs)-1] // it has the Raft log
-	}
-	plan := remedy.Do(remedy.FasterDisk(dir))
+	var plan remedy.Plan
 	if j.SyncMode.GetMayRelax() {
-		plan = plan.Or(Relax())
+		plan = remedy.If("the client is Kubernetes", remedy.Set("sync", "relaxed"), remedy.Restart()).
+			Losing("the latest events and heartbeats whenever the machine crashes")
 	}
 	j.report(condition.SlowDisk, "an fsync takes "+slow, plan)
 }
 
 func (j *judge) backups() {
 	if j.ContinuousBackup == nil && j.ScheduledBackup == nil {
-		j.report(condition.NoBackup, "the server makes no backups", j.setUpBackup())
+		j.report(condition.NoBackup, "the server makes no backups",
+			remedy.Do(j.change(remedy.Set("backup-to", "DESTINATION"), remedy.Set("backup-continuous", "5s"))...))
 	}
 	var failing, late []string
 	for _, b := range []struct {
@@ -367,21 +374,15 @@ func (j *judge) backups() {
 			late = append(late, fmt.Sprintf("the %s backup is %s old", b.kind, human.Roughly(age)))
 		}
 	}
-	plan := remedy.Do(remedy.RepairPlace("the backup's destination")) // a server puts in the real one
+	var plan remedy.Plan
+	readable := j.hasLeader() || !j.SharedDatabase // otherwise the backup fails although its destination works
+	if len(failing)+len(late) > 0 && readable && j.setup.RepairBackup != nil {
+		plan = j.setup.RepairBackup()
+	}
 	if len(failing) > 0 {
 		j.report(condition.BackupFailing, strings.Join(failing, ", and "), plan)
 	}
 	if len(late) > 0 {
 		j.report(condition.BackupLate, strings.Join(late, ", and "), plan)
 	}
-}
-
-func (j *judge) setUpBackup() remedy.Plan {
-	plan := remedy.Do(
-		remedy.Set("backup-to", "DESTINATION").Noting("DESTINATION is a bucket, or a directory on another disk: see docs/every-day/backups.md"),
-		remedy.Set("backup-continuous", "5s"), remedy.Restart())
-	if len(j.Servers) > 1 {
-		plan = plan.Map(func(s remedy.Step) remedy.Step { return s.On(remedy.AllServers) })
-	}
-	return plan
 }

@@ -3,7 +3,6 @@ package health
 import (
 	"crypto/x509"
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"slices"
@@ -28,10 +27,23 @@ type Setup struct {
 	Members []*pb.Member
 	// Rejoins is set if a member that starts without data joins the cluster again by itself.
 	Rejoins bool
-	// Halted is set if the server takes no further part in Raft.
-	Halted bool
 	// Restorer is optional.
 	Restorer Restorer
+	// Largest is nil unless the server has just added up its keys.
+	Largest *Part
+	// WhyNoLeader returns what the server has seen, and the plan for no_leader. Either may be empty. Optional.
+	WhyNoLeader func() (seen string, _ remedy.Plan)
+	// RepairBackup returns the plan for a backup that fails or is late. Optional.
+	RepairBackup func() remedy.Plan
+}
+
+// Part is the key or prefix that takes the most space.
+type Part struct {
+	Name  string
+	IsKey bool
+	// Old is set if Bytes counts old versions. Otherwise it counts current keys.
+	Old   bool
+	Bytes int64
 }
 
 // Restorer returns the steps that replace the store, for one kind of server. restore.Remedies implements it.
@@ -40,71 +52,34 @@ type Restorer interface {
 	Earlier() []remedy.Step
 }
 
-// Rebuild returns the steps that give a member of a cluster a fresh copy of the others' data. The member must not be the only one.
+// Rebuild returns the steps that give a member a fresh copy of the others' data. The member may have the only good copy, so the way
+// needs an If. Rebuild returns nil for a cluster whose members are changed by hand: the manual has that procedure.
 func (s Setup) Rebuild(member *pb.Member) []remedy.Step {
+	if !s.Rejoins {
+		return nil
+	}
 	name, dirs := ServerName(member.Name, member.ID), s.Dirs
 	if member.ID != s.Self {
 		dirs = []string{remedy.DataDirectory}
+		if len(s.Dirs) > 1 {
+			dirs = append(dirs, "the --wal-dir")
+		}
 	}
-	discard := []remedy.Step{remedy.Stop().On(name)}
+	steps := []remedy.Step{remedy.Stop().On(name)}
 	for _, dir := range dirs {
-		discard = append(discard, remedy.MoveAway(dir).On(name))
+		steps = append(steps, remedy.MoveAway(dir).On(name))
 	}
-	if member.ID != s.Self && len(s.Dirs) > 1 {
-		discard = append(discard, remedy.MoveAway("the --wal-dir").On(name))
-	}
-	if s.Rejoins {
-		return append(discard, remedy.StartEmpty().On(name).Noting("it copies the data from the other members"))
-	}
-	var helper string // a member that stays up
-	var all []string
-	for _, m := range s.Members {
-		if helper == "" && m.ID != member.ID && !m.IsLearner {
-			helper = ServerName(m.Name, m.ID)
-		}
-		for _, url := range m.PeerURLs {
-			all = append(all, m.Name+"="+url)
-		}
-	}
-	change := func(purpose string, words ...string) remedy.Step {
-		return remedy.Run(purpose, slices.Concat([]string{"keelson", "member"}, words, []string{"--local"})...).On(helper)
-	}
-	remove := change("remove "+name, "remove", fmt.Sprintf("%x", member.ID), "--id")
-	switch {
-	case len(s.Members) > 2 || member.IsLearner:
-		discard = append(discard, remove)
-	case s.Halted: // a removal would need this member's vote. The other voter has every acknowledged write
-		discard = append(discard, remedy.Once(helper, remedy.Restart(), remedy.Set("force-new-cluster", "true"))...)
-	default: // the removal needs this member's vote
-		discard = slices.Insert(discard, 0, remove)
-	}
-	return slices.Concat(discard, []remedy.Step{
-		change("add "+name+" again", "add", name, "--peer-urls="+strings.Join(member.PeerURLs, ","), "--learner"),
-		remedy.Set("initial-cluster", strings.Join(all, ",")).On(name),
-		remedy.Set("initial-cluster-state", "existing").On(name),
-		remedy.StartEmpty().On(name),
-		change("let "+name+" vote", "promote", name).Noting("that command fails until " + name + " has caught up"),
-	})
+	return append(steps, remedy.StartEmpty().On(name))
 }
 
 // Reclaim returns a way that ends with keelson reclaim, after the given steps.
 func Reclaim(clause string, first ...remedy.Step) remedy.Plan {
-	if len(first) > 0 && first[len(first)-1].Action == remedy.ActionRestart {
-		first = append(first, remedy.Wait("the store serves reads again"))
-	}
-	return remedy.If(clause, append(first, reclaim)...).Losing(oldVersions)
+	return remedy.If(clause, append(slices.Clip(first), reclaim)...).Losing(oldVersions)
 }
 
 var reclaim = remedy.Call("free the space of old versions", "keelson", "reclaim")
 
 const oldVersions = "the old versions of keys, but no current value"
-
-// Relax is the second way for a slow disk under a single server.
-func Relax() remedy.Plan {
-	return remedy.If("the client is Kubernetes",
-		remedy.Set("sync", "relaxed"), remedy.Restart().Noting("Kubernetes then tolerates a slow disk, as docs/set-up/sd-card.md explains"),
-	).Losing("the latest events and heartbeats whenever the machine crashes")
-}
 
 // NoRestart is the note for a step that changes a TLS file.
 const NoRestart = "that needs no restart"

@@ -26,7 +26,6 @@ import (
 	"github.com/keelson-io/keelson/server/quota"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/usage"
-	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -75,7 +74,7 @@ func planned(name condition.Name, text string, plan remedy.Plan) []condition.Con
 func (s *Store) setup() health.Setup {
 	return health.Setup{
 		Dirs: s.opts.Storage.Dirs, Self: s.MemberID(), Members: s.Group.Members(),
-		Rejoins: s.raft != nil && s.raft.WantedMembers() > 0, Restorer: s.opts.Storage.Restorer,
+		Rejoins: s.raft != nil && s.raft.WantedMembers() > 0, Restorer: s.opts.Storage.Restorer, WhyNoLeader: s.whyNoLeader,
 	}
 }
 
@@ -114,7 +113,7 @@ func diskOf(place string) string {
 }
 
 func freeSpace(place string) remedy.Plan {
-	return remedy.Do(remedy.FreeSpace(place).Noting("the server needs all of its own files, and continues without a restart"))
+	return remedy.Do(remedy.FreeSpace(place).Noting("the server needs all of its own files"))
 }
 
 // freeOrReclaim is for a disk that has room for a compaction.
@@ -122,20 +121,15 @@ func freeOrReclaim(place string) remedy.Plan {
 	return freeSpace(place).Or(health.Reclaim("the store itself fills that disk"))
 }
 
-func awaitDisk(place string) remedy.Plan {
-	return remedy.Do(remedy.RepairDisk(place).Noting("the server continues when the disk responds again"))
-}
-
 // StalledStart returns the condition of a server that repeats its first write. No check runs before that write is done.
 func StalledStart() condition.Condition {
 	const text = "the first write to the disk has timed out, so the server cannot start yet"
-	return condition.Condition{Name: condition.StorageFailing, Text: text, Plan: awaitDisk(remedy.DataDirectory)}
+	return condition.Condition{Name: condition.StorageFailing, Text: text}
 }
 
 func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
-	// This comes first, because the other tests would hang too. A member that waits for room also counts as stalled.
-	if s.hangs() && !errors.Is(s.diskFailure(), drivers.ErrNoSpace) {
-		return planned(condition.StorageFailing, diskOf(s.placeOf(nil))+" hangs", awaitDisk(s.placeOf(nil)))
+	if found := s.checkHang(); found != nil { // first, because the other tests would hang too
+		return found
 	}
 	if found := s.checkPaths(ctx); found != nil {
 		return found
@@ -148,8 +142,7 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	}
 	if s.raft != nil {
 		if err := s.raft.ReadFailure(); err != nil {
-			const note = "the kernel's log has the details. Until then the server may be unable to restart, and its memory may have the only copy of some data"
-			return planned(condition.StorageFailing, err.Error(), remedy.Do(remedy.RepairDisk(cmp.Or(s.opts.Storage.Database, s.placeOf(err))).Noting(note)))
+			return planned(condition.StorageFailing, err.Error(), nil)
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -166,28 +159,30 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	case errors.Is(err, drivers.ErrNoSpace):
 		place = s.fullestPlace()
 		return planned(condition.DiskFull, diskOf(place)+" is full, so writes fail", freeSpace(place))
-	case errors.Is(err, sqllog.ErrTimeout) && s.mayRelax():
-		return planned(condition.StorageFailing, diskOf(place)+" hangs", awaitDisk(place).Or(health.Relax()))
 	case err == nil, errors.Is(err, drivers.ErrDiverged) && s.opts.Conditions.Holds(condition.WritesLost):
 		return nil
 	case place == remedy.Database && s.opts.Storage.Diagnose != nil:
 		return s.databaseFails(err)
 	}
-	cause, repair := etcdv3.Explain(err), remedy.RepairDisk(place)
+	text := diskOf(place) + " fails: " + etcdv3.Explain(err)
 	if errno, ok := errors.AsType[syscall.Errno](err); ok && s.raft != nil {
-		cause += " (" + errno.Error() + ")"
+		text += " (" + errno.Error() + ")"
 	}
 	if errors.Is(err, fs.ErrPermission) {
-		return planned(condition.StorageFailing, diskOf(place)+" fails: "+cause, remedy.Do(permit(err, s.opts.Storage.Dirs)...))
+		return planned(condition.StorageFailing, text, remedy.Do(permit(err, s.opts.Storage.Dirs)...))
 	}
-	return planned(condition.StorageFailing, diskOf(place)+" fails: "+cause, remedy.Do(repair.Noting("the server's log has the details")))
+	return planned(condition.StorageFailing, text, nil)
 }
 
-func (s *Store) hangs() bool {
-	if s.raft == nil {
-		return false
+// checkHang answers from memory.
+func (s *Store) checkHang() []condition.Condition {
+	if s.raft == nil || errors.Is(s.diskFailure(), drivers.ErrNoSpace) { // a member that waits for room also counts as stalled
+		return nil
 	}
-	return wait.Closed(s.raft.Halted()) || s.Data.Durability().Syncing > s.Settings.RequestTimeout()
+	if wait.Closed(s.raft.Halted()) || s.Data.Durability().Syncing > s.Settings.RequestTimeout() {
+		return planned(condition.StorageFailing, "a write to "+diskOf(s.placeOf(nil))+" hangs", nil)
+	}
+	return nil
 }
 
 // checkRoom also records the fullest disk, for the overview. A disk that hangs must not hold that up.
@@ -284,7 +279,7 @@ func (s *Store) fullPrefixes(selected func(mvcc.Range) bool) []condition.Conditi
 		text += fmt.Sprintf(" (%d prefixes are close to their quotas)", count)
 	}
 	deleting := remedy.If("you can do without some of those keys", remedy.DeleteKeys(fmt.Sprintf("%.200q", fullest))).Losing("those keys")
-	return planned(condition.AtQuota, text, deleting.Or(remedy.Do(doubling(limit, most))))
+	return planned(condition.AtQuota, text, remedy.Do(doubling(limit, most)).Or(deleting))
 }
 
 // doubling returns the step that makes a quota twice as large as itself, or as its use if that is more. The command replaces all limits.
@@ -301,7 +296,7 @@ func doubling(q mvcc.Quota, share float64) remedy.Step {
 	add(q.Bytes > 0, fmt.Sprint("--bytes=", factor*q.Bytes))
 	add(q.Keys > 0, fmt.Sprint("--keys=", factor*q.Keys))
 	add(q.WriteRate > 0, fmt.Sprintf("--write-rate=%d/s", q.WriteRate))
-	return remedy.Call("raise the quota", words...).Noting("keelson quota list shows all quotas")
+	return remedy.Call("raise the quota", words...)
 }
 
 // checkMistakes reports one cause at a time, for as long as it lasts and has lately refused a request.
@@ -345,11 +340,6 @@ type diagnosis struct {
 	plan  remedy.Plan
 }
 
-func (s *Store) databaseRuns() bool {
-	d := s.diagnosis.Load()
-	return d != nil && d.responds
-}
-
 // checkDatabase asks the database only if the store has trouble. It leaves a lost connection to no_leader.
 func (s *Store) checkDatabase(ctx context.Context) []condition.Condition {
 	log, ok := s.log.(obstacleFinder)
@@ -381,7 +371,7 @@ func (s *Store) checkInterceptor(ctx context.Context) []condition.Condition {
 	defer cancel()
 	if fault := log.Interceptor(ctx); fault != nil {
 		cause, plan := s.opts.Storage.Diagnose(fault)
-		return planned(condition.StorageFailing, cause, plan.Noting("do this before any repair or restore"))
+		return planned(condition.StorageFailing, cause, plan)
 	}
 	return nil
 }
@@ -391,27 +381,24 @@ func (s *Store) databaseFails(err error) []condition.Condition {
 	cause, plan := s.opts.Storage.Diagnose(err)
 	switch d := s.diagnosis.Load(); {
 	case d != nil && !d.responds && !s.HasLeader():
-		cause, plan = d.cause, remedy.Do(remedy.Follow(condition.NoLeader))
+		cause, plan = d.cause, nil // no_leader has the plan
 	case d != nil && d.cause != "":
 		cause, plan = d.cause, d.plan
 	}
 	return planned(condition.StorageFailing, "the database fails: "+cmp.Or(cause, etcdv3.Explain(err)), plan)
 }
 
-// whyNoDatabase implements usage.Options.WhyNoLeader. It returns no plan if the last check has found out nothing.
-func (s *Store) whyNoDatabase() (cause string, _ remedy.Plan) {
-	d := s.diagnosis.Load()
-	switch {
-	case d == nil, !d.responds && d.cause == "":
+// whyNoLeader implements health.Setup.WhyNoLeader.
+func (s *Store) whyNoLeader() (seen string, _ remedy.Plan) {
+	switch d := s.diagnosis.Load(); {
+	case s.raft != nil:
+		a := s.raft.Absence()
+		return a.WhyNoLeader, a.OfLeader
+	case d == nil:
 		return "", nil
-	case !d.responds:
-		return "the server has no connection to its database, so writes fail: " + d.cause, d.plan
+	case d.responds:
+		return "the database runs, but the server cannot read the store's tables", nil
+	default:
+		return d.cause, d.plan
 	}
-	const unreadable = "the database runs, but the server cannot read the store's tables, so writes fail"
-	for _, name := range []condition.Name{condition.DamagedValue, condition.StorageFailing} {
-		if s.opts.Conditions.Holds(name) {
-			return unreadable, remedy.Do(remedy.Follow(name))
-		}
-	}
-	return unreadable, d.plan
 }

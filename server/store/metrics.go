@@ -11,7 +11,6 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/metrics"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/usage"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -90,15 +89,6 @@ func (s *Store) usageOptions() usage.Options {
 	o.CompactEvery = s.compaction.Period
 	if s.compaction.Revisions > 0 {
 		o.CompactEvery = revisionCompactions
-	}
-	if _, ok := s.log.(obstacleFinder); ok {
-		o.WhyNoLeader = s.whyNoDatabase
-	}
-	if s.raft != nil {
-		o.WhyNoLeader = func() (string, remedy.Plan) {
-			a := s.raft.Absence()
-			return a.WhyNoLeader, a.OfLeader
-		}
 	}
 	return o
 }

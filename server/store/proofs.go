@@ -41,8 +41,11 @@ func (s *Store) ownProofs() []Prover {
 	return append(all, s.fileProofs()...)
 }
 
-// proveCommit shows that this server is up to date with a majority. With full effort, a server that may append also commits an entry.
+// proveCommit makes the request behind "Serving": a read that a quorum confirms. With full effort, a server that may append also commits
+// an entry. If the server has no leader, the overview finds no_leader, which then breaks the promise. The proof does not report that
+// condition itself, because it would then outlast the election until the next proof.
 func (s *Store) proveCommit(ctx context.Context, effort condition.Effort) condition.Evidence {
+	// A read succeeds on a disk that takes no writes, and a write would end a member whose files are gone.
 	if found := s.checkStorage(ctx); found != nil {
 		return condition.KeptUnless(found...)
 	}
@@ -64,13 +67,18 @@ func (s *Store) proveCommit(ctx context.Context, effort condition.Effort) condit
 	switch {
 	case err == nil:
 		return condition.KeptUnless()
-	case ctx.Err() != nil:
-		return condition.Evidence{State: condition.NotKnown, Text: "no commit was confirmed in time"}
+	case ctx.Err() != nil: // no time is left for checkStorage
+		return brokenOrUnknown(s.checkHang(), "no commit was confirmed in time")
 	}
-	if found := s.checkStorage(ctx); found != nil {
+	return brokenOrUnknown(s.checkStorage(ctx), "a request has failed: "+err.Error())
+}
+
+// brokenOrUnknown returns the evidence of a failure that the conditions explain, if there are any.
+func brokenOrUnknown(found []condition.Condition, failure string) condition.Evidence {
+	if found != nil {
 		return condition.KeptUnless(found...)
 	}
-	return condition.Evidence{State: condition.NotKnown, Text: "a test has failed: " + err.Error()}
+	return condition.Evidence{State: condition.NotKnown, Text: failure}
 }
 
 // proveFailover begins with a commit, because only a write shows that each member's disk works.
@@ -118,10 +126,8 @@ func (s *Store) proveTables(ctx context.Context, effort condition.Effort) condit
 	switch {
 	case !ok:
 		return condition.Evidence{State: condition.NotShown, Text: "that depends on the database"}
-	case !s.HasLeader() && s.databaseRuns():
-		return condition.Evidence{State: condition.NotKnown, Text: "the server cannot read the store's tables"}
 	case !s.HasLeader():
-		return condition.Evidence{State: condition.NotKnown, Text: "the server has no connection to its database"}
+		return condition.Evidence{State: condition.NotKnown, Text: "the server cannot use its database"}
 	case effort == condition.Light:
 		return condition.KeptUnless()
 	}
@@ -140,13 +146,14 @@ func (s *Store) proveFiles(ctx context.Context, effort condition.Effort) conditi
 		verify = s.opts.Storage.Files.VerifyAll
 	}
 	err := verify(ctx)
-	if found := append(s.altered(err), Obstacle(err, s.opts.Storage.Dirs)...); err == nil || found != nil {
-		return condition.KeptUnless(found...)
+	if err == nil {
+		return condition.KeptUnless()
 	}
+	failure := "the check of the data files has not finished"
 	if errno, ok := errors.AsType[syscall.Errno](err); ok {
-		return condition.Evidence{State: condition.NotKnown, Text: "the data files cannot be read: " + errno.Error()}
+		failure = "the data files cannot be read: " + errno.Error()
 	}
-	return condition.Evidence{State: condition.NotKnown, Text: "the check of the data files has not finished"}
+	return brokenOrUnknown(append(s.altered(err), Obstacle(err, s.opts.Storage.Dirs)...), failure)
 }
 
 // checkPaths finds deleted, replaced and truncated files. The driver would notice them only at a write, and a member would then exit.
@@ -163,18 +170,19 @@ func (s *Store) checkPaths(ctx context.Context) []condition.Condition {
 	return s.altered(err)
 }
 
-// altered returns the condition for a datadir.AlteredError, and nil for any other error.
+// altered returns the condition for a datadir.AlteredError, and nil for any other error. The server's memory may have the only copy of
+// the data, so each way that stops the server has an If.
 func (s *Store) altered(err error) []condition.Condition {
 	altered, ok := errors.AsType[*datadir.AlteredError](err)
 	if !ok {
 		return nil
 	}
-	const snapshot = "snapshot.db"
+	const snapshot = "keelson-rescue.db"
 	save := []string{"keelson", "snapshot", "save", snapshot, "--lost-quorum"}
 	putBack := remedy.If("the original still exists, as after a move or an unmount", remedy.PutBack(topmostMissing(altered.Path)))
 	setup := s.setup()
 	self := slices.IndexFunc(setup.Members, func(m *pb.Member) bool { return m.ID == setup.Self })
-	setup.Dirs, setup.Halted = slices.DeleteFunc(slices.Clone(setup.Dirs), isMissing), true
+	setup.Dirs = slices.DeleteFunc(slices.Clone(setup.Dirs), isMissing)
 	var name string
 	if self >= 0 {
 		name = setup.Members[self].Name
@@ -185,17 +193,21 @@ func (s *Store) altered(err error) []condition.Condition {
 	}
 	if len(setup.Members) > 1 && self >= 0 {
 		rescue := remedy.Run("save this member's data before its server stops", append(save, "--local")...)
-		return planned(condition.StorageFailing, err.Error(), putBack.OrIf("the other members are healthy", setup.Rebuild(setup.Members[self])...).
-			OrIf("the healthy members are too few for a quorum", slices.Insert(restore, 0, rescue)...).Losing("any writes that this member has not received"))
+		plan := putBack
+		if setup.Rejoins {
+			plan = plan.OrIf("the other members are healthy", setup.Rebuild(setup.Members[self])...)
+		}
+		plan = plan.OrIf("the healthy members are too few for a quorum", slices.Insert(restore, 0, rescue)...)
+		return planned(condition.StorageFailing, err.Error(), plan.Losing("any writes that this member has not received"))
 	}
-	rescue := remedy.Call("save the data while the server still runs", save...).
-		Noting("if that fails, a stop may lose the data, and docs/emergencies/damaged.md says what is left")
+	rescue := remedy.Call("save the data while the server still runs", save...)
 	if name != "" { // the restore needs the file there
 		rescue = rescue.On(name)
 	}
 	return []condition.Condition{{
 		Name: condition.StorageFailing, Reason: reason.OnlyCopy, Text: err.Error() + ", and only the running server may still have its data",
-		Plan: remedy.Do(slices.Insert(restore, 0, rescue)...).Or(putBack),
+		Plan: remedy.Do(rescue.Noting("docs/emergencies/damaged.md#if-data-files-are-gone has the next steps")).
+			Or(putBack).OrIf("the original is gone", slices.Insert(restore, 0, rescue)...),
 	}}
 }
 
@@ -238,8 +250,8 @@ func Obstacle(err error, dirs []string) []condition.Condition {
 	case errors.Is(err, fs.ErrPermission):
 		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.Do(permit(err, dirs)...))
 	case errors.Is(err, syscall.EROFS):
-		const note = "its file system is mounted read-only. If disk errors are the cause, the kernel's log shows them"
-		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.Do(remedy.Remount(path).Noting(note)))
+		// Linux also makes a file system read-only to protect it after an error of the disk.
+		return planned(condition.RestartUnsafe, fails+err.Error(), remedy.If("the kernel's log shows no errors of that disk", remedy.Remount(path)))
 	}
 	return nil
 }

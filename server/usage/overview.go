@@ -14,7 +14,6 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/health"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -103,7 +102,7 @@ func (s *Service) check(ctx context.Context, countFor time.Duration) *usagepb.Ov
 	var others sync.WaitGroup
 	others.Go(func() { s.opts.Conditions.Refresh(bounded) })
 	resp := s.measure(bounded)
-	counted := s.countOld(counting, resp)
+	largest, counted := s.countOld(counting, resp)
 	others.Wait()
 	if s.opts.SyncMode != nil {
 		resp.SyncMode = s.opts.SyncMode()
@@ -112,7 +111,12 @@ func (s *Service) check(ctx context.Context, countFor time.Duration) *usagepb.Ov
 		resp.Disk = s.opts.Disk()
 	}
 	if ctx.Err() == nil {
-		s.judged.report(number, resp, unmeasured{size: resp.SizeError != "", old: !counted})
+		var setup health.Setup
+		if s.opts.Setup != nil {
+			setup = s.opts.Setup()
+		}
+		setup.Largest, setup.RepairBackup = largest, s.opts.RepairBackup
+		s.judged.report(measured{resp, number, counted}, setup.Judge(resp))
 	}
 	return resp
 }
@@ -166,26 +170,28 @@ func (c *oldCount) holdsFor(now oldCount) bool {
 		max(now.size-c.size, c.size-now.size) <= c.size/recountPart && now.keys >= c.keys-c.keys/recountPart
 }
 
-// countOld sets the sizes of the live keys and of their old versions, if these may be too many. It returns false if it cannot tell.
-func (s *Service) countOld(ctx context.Context, o *usagepb.OverviewResponse) bool {
+// countOld sets the sizes of the live keys and of their old versions, if the store is full or the old versions may be too many.
+// It then returns the largest part too. The second result is false if it cannot tell.
+func (s *Service) countOld(ctx context.Context, o *usagepb.OverviewResponse) (*health.Part, bool) {
 	now := oldCount{size: o.SizeInUseBytes, keys: o.Keys, limit: health.OldBytesLimit(o), compact: o.CompactRevision}
 	if o.SharedDatabase {
 		now.size = o.SizeBytes // the size in use is only an estimate
 	}
 	switch last := s.fewOld.Load(); {
 	case o.SizeError != "":
-		return false
+		return nil, false
+	case health.Full(o): // an earlier count could name keys that the operator has just deleted
 	case now.size < now.limit:
 		s.fewOld.Store(nil)
-		return true
+		return nil, true
 	case last.holdsFor(now):
 		o.LiveBytes = last.live
-		return true
+		return nil, true
 	}
 	s.opts.Counters.use(s.opts.Counters.unixMS())
 	result, err := s.opts.Counters.spaces.get(ctx, spaceCall{index: s.opts.Store.Index, compact: s.opts.Store.Index().Compact, query: spaceQuery{limit: 1}})
 	if err != nil {
-		return false
+		return nil, false
 	}
 	total := result.total.message()
 	o.LiveBytes, o.OldBytes = total.GetBytes(), total.GetOldBytes()
@@ -193,7 +199,7 @@ func (s *Service) countOld(ctx context.Context, o *usagepb.OverviewResponse) boo
 		now.live = o.LiveBytes
 		s.fewOld.Store(&now)
 	}
-	return true
+	return result.largest(), true
 }
 
 // EndConditions clears what Check has found, for good. The list may outlive the store.
@@ -205,11 +211,8 @@ const takeoverMS = 120_000
 // verdicts reports the conditions that follow from overviews. Checks overlap, and each may fail to measure something. So for each
 // measure, the latest check that has it decides.
 type verdicts struct {
-	part         *condition.Part
-	whyNoLeader  func() (string, remedy.Plan) // may be nil
-	setup        func() health.Setup          // may be nil
-	repairBackup func() remedy.Plan           // may be nil
-	begun        atomic.Int64                 // numbers the checks
+	part  *condition.Part
+	begun atomic.Int64 // numbers the checks
 
 	mu sync.Mutex
 	// by has the deciding check of each measure.
@@ -221,49 +224,32 @@ type verdicts struct {
 	ended     bool
 }
 
-// unmeasured says what an overview lacks.
-type unmeasured struct{ size, old bool }
+// measured is the overview of one check.
+type measured struct {
+	*usagepb.OverviewResponse
+	number int64
+	// counted is false if the size of the old versions is unknown.
+	counted bool
+}
 
-func (v *verdicts) report(number int64, o *usagepb.OverviewResponse, lacks unmeasured) {
+func (v *verdicts) report(m measured, judged []condition.Condition) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.ended {
 		return
 	}
 	var found [condition.Bases][]condition.Condition
-	takingOver := v.takingOver(o)
-	var setup health.Setup
-	if v.setup != nil {
-		setup = v.setup()
-	}
-	for _, c := range setup.Judge(o) {
-		if c.Name == condition.NoLeader && v.whyNoLeader != nil {
-			switch cause, plan := v.whyNoLeader(); {
-			case o.SharedDatabase && plan == nil:
-			case o.SharedDatabase:
-				c.Text, c.Plan = cause, plan
-			case cause != "":
-				c.Text, c.Plan = c.Text+": "+cause, plan
-			default:
-				c.Plan = plan
-			}
-		}
-		switch {
-		case c.Name != condition.BackupFailing && c.Name != condition.BackupLate:
-		case o.SharedDatabase && !slices.ContainsFunc(o.Servers, (*usagepb.Server).GetLeader): // the backup cannot read the store
-			c.Plan = remedy.Do(remedy.Follow(condition.NoLeader))
-		case v.repairBackup != nil:
-			c.Plan = v.repairBackup()
-		}
+	takingOver := v.takingOver(m.OverviewResponse)
+	for _, c := range judged {
 		if c.Name != condition.BackupLate || !takingOver {
 			basis := c.Name.Kind().Basis
 			found[basis] = append(found[basis], c)
 		}
 	}
 	var all []condition.Condition
-	for b, lacking := range [condition.Bases]bool{condition.BySize: lacks.size, condition.ByOldVersions: lacks.old} {
-		if !lacking && number > v.by[b].number {
-			v.by[b].number, v.by[b].found = number, found[b]
+	for b, lacking := range [condition.Bases]bool{condition.BySize: m.SizeError != "", condition.ByOldVersions: !m.counted} {
+		if !lacking && m.number > v.by[b].number {
+			v.by[b].number, v.by[b].found = m.number, found[b]
 		}
 		all = append(all, v.by[b].found...)
 	}

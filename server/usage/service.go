@@ -60,9 +60,6 @@ type Options struct {
 	Leader  func() uint64
 	// RepairBackup returns the plan for a backup that fails or is late, with its destination. Optional.
 	RepairBackup func() remedy.Plan
-	// WhyNoLeader returns the cause of no_leader, which may be "", and the plan for this cluster. Optional.
-	// With a shared database the cause replaces the text, and a nil plan leaves the condition as it is.
-	WhyNoLeader func() (cause string, _ remedy.Plan)
 	// Setup completes the plans of conditions. Optional.
 	Setup func() health.Setup
 	// SyncMode describes --sync. Optional.
@@ -98,7 +95,7 @@ type Service struct {
 
 // New returns the service of one store.
 func New(o Options) *Service {
-	return &Service{opts: o, judged: &verdicts{part: o.Conditions.NewPart(), whyNoLeader: o.WhyNoLeader, setup: o.Setup, repairBackup: o.RepairBackup}}
+	return &Service{opts: o, judged: &verdicts{part: o.Conditions.NewPart()}}
 }
 
 func (s *Service) responder(v *viewer, now int64) *usagepb.Responder {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/kube"
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
+	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -78,6 +79,9 @@ type space struct {
 	rows         []spaceRow
 	other, total amount
 	otherRows    int64
+	// mostLive and mostOld are the rows with the most bytes of current keys and of old versions. busiest is the key with the most bytes
+	// of old versions.
+	mostLive, mostOld, busiest spaceRow
 	// visited is the number of versions that the walk came across.
 	visited int64
 	// nameBytes is the length of the names of the rows.
@@ -105,6 +109,9 @@ func measure(ctx context.Context, ix *mvcc.Index, q spaceQuery, readable func(st
 			r.keys, r.bytes = 1, int64(len(key))+int64(live.Size)
 		}
 		s.total.add(r.amount)
+		if oldBytes > s.busiest.oldBytes {
+			s.busiest = spaceRow{name: key, single: true, amount: r.amount}
+		}
 		if r.name, r.single = q.rowOf(key); r.single {
 			s.offer(r, q.limit)
 			return true
@@ -133,6 +140,12 @@ func measure(ctx context.Context, ix *mvcc.Index, q spaceQuery, readable func(st
 
 // offer takes a complete row. After the first cut, the first limit rows are sorted, and the others wait for the next cut.
 func (s *space) offer(r spaceRow, limit int) {
+	if r.bytes > s.mostLive.bytes {
+		s.mostLive = r
+	}
+	if r.oldBytes > s.mostOld.oldBytes {
+		s.mostOld = r
+	}
 	if s.otherRows > 0 && largerRow(r, s.rows[limit-1]) > 0 {
 		s.other.add(r.amount)
 		s.otherRows++
@@ -161,6 +174,25 @@ func (s *space) finish(limit int) {
 	}
 	s.cut(n)
 	s.rows = slices.Clone(s.rows)
+	for _, r := range []*spaceRow{&s.mostLive, &s.mostOld, &s.busiest} {
+		r.name = strings.Clone(r.name)
+	}
+}
+
+// largest returns the key or prefix with the most current bytes, or with the most old ones if old versions take more in all.
+// It returns nil for an empty store.
+func (s *space) largest() *health.Part {
+	old := s.mostOld
+	if s.busiest.oldBytes >= old.oldBytes/2 {
+		old = s.busiest
+	}
+	switch {
+	case s.total.oldBytes > s.total.bytes:
+		return &health.Part{Name: old.name, IsKey: old.single, Old: true, Bytes: old.oldBytes}
+	case s.total.bytes > 0:
+		return &health.Part{Name: s.mostLive.name, IsKey: s.mostLive.single, Bytes: s.mostLive.bytes}
+	}
+	return nil
 }
 
 const (

@@ -9,6 +9,7 @@ import (
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -85,10 +86,11 @@ func TestBackupWithoutDatabase(t *testing.T) {
 	w.service.opts.SharedDatabase = true
 	w.service.opts.Leader = func() uint64 { return 0 }
 	w.service.opts.Backups = func() (_, _ *usagepb.BackupState) { return &usagepb.BackupState{InCharge: true, Failing: true}, nil }
+	w.service.opts.RepairBackup = func() remedy.Plan { return remedy.Do(remedy.FreeSpace("/backup")) }
 	w.service.Check(t.Context())
 	i := slices.IndexFunc(list.All(), func(c condition.Condition) bool { return c.Name == condition.BackupFailing })
-	if i < 0 || list.All()[i].Plan.Steps()[0].Target != string(condition.NoLeader) {
-		t.Errorf("got %v, want backup_failing to refer to no_leader", list.All())
+	if i < 0 || len(list.All()[i].Plan) > 0 {
+		t.Errorf("got %v, want backup_failing without advice about its destination", list.All())
 	}
 }
 

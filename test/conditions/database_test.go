@@ -19,7 +19,9 @@ import (
 )
 
 func firstStepIs(action remedy.Action, name condition.Name) func(status) bool {
-	return func(st status) bool { return st.has(name) && st.find(name).Plan[0].Steps[0].Action == action }
+	return func(st status) bool {
+		return st.has(name) && len(st.find(name).Plan) > 0 && st.find(name).Plan[0].Steps[0].Action == action
+	}
 }
 
 var _ = bringsAbout(condition.StorageFailing, func(t *testing.T) situation {
@@ -64,7 +66,7 @@ func TestEmptiedTableIsNoOutage(t *testing.T) {
 	s.put("k", 1)
 	_, err := db.Query(t.Context(), "UPDATE keelson.head SET scrubbed = 2; TRUNCATE keelson.log") // without a scrub mark it is writes_lost
 	assert.OK(t, err)
-	s.awaitStatus(firstStepIs(remedy.ActionFollow, condition.NoLeader))
+	s.awaitText(condition.NoLeader, "the database runs")
 }
 
 // tampered returns a store on Postgres with a backup, after another program has run a statement on the row of the key "old".

@@ -71,7 +71,7 @@ func withCutRaftLog(t *testing.T) *server {
 // raftLogIsCut leaves a server that can still save its data.
 func raftLogIsCut(t *testing.T) situation {
 	s := withCutRaftLog(t)
-	return situation{server: s, hands: s.byHand()}
+	return situation{server: s, way: 2, hands: s.byHand()}
 }
 
 // raftLogWasCut restarts the server instead. The loss shows until it is accepted, also after another restart.

@@ -64,7 +64,11 @@ func dataDeleted(t *testing.T) situation {
 	s := serve(t)
 	s.put("saved", 1)
 	assert.OK(t, os.RemoveAll(s.DataDir))
-	return situation{server: s, hands: s.byHand()}
+	sure := s.awaitStatus(func(st status) bool { return st.has(condition.StorageFailing) }).find(condition.StorageFailing).Plan[0]
+	if len(sure.Steps) != 1 || !strings.HasPrefix(sure.Steps[0].Words.String(), "keelson snapshot save") {
+		t.Errorf("the first way must only save the data: %v", remedy.Plan{sure})
+	}
+	return situation{server: s, way: 2, hands: s.byHand()}
 }
 
 func moved(in func(dataDir string) string) func(*testing.T) situation {
@@ -78,9 +82,8 @@ func moved(in func(dataDir string) string) func(*testing.T) situation {
 	}
 }
 
-// memberLosesFiles is for a cluster whose members are changed by hand.
 func memberLosesFiles(t *testing.T) situation {
-	all := cluster(t, 3)
+	all := managed(t)
 	s := all[0]
 	s.put("saved", 1)
 	s.awaitStatus(status.sound)

@@ -205,6 +205,6 @@ func TestOnlyCopyAfterInit(t *testing.T) {
 			t.Fatalf("%v: %v: %s", step.Words, err, out)
 		}
 	}
-	operator.Follow(t, condition.StorageFailing, found.Plan[0], hands)
+	operator.Follow(t, condition.StorageFailing, found.Plan[2], hands)
 	assert.Equal(t, *l.awaitStatus(serves).Keys, 1)
 }

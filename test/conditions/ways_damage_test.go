@@ -128,13 +128,6 @@ var _ = followed(map[string]func(*testing.T){
 		s.operate("BACKUP", snapshot).takes(condition.Corrupt, "")
 		s.isWellWith("saved")
 	},
-	"one of two static members is corrupt": func(t *testing.T) {
-		all := cluster(t, 2)
-		all[0].put("saved", 1)
-		all[1].raiseCorrupt()
-		all[0].operate().takes(condition.Corrupt, "")
-		all[1].isWellWith("saved")
-	},
 	"the corrupt member was removed": func(t *testing.T) {
 		all := cluster(t, 2)
 		all[0].put("saved", 1)
@@ -151,14 +144,6 @@ var _ = followed(map[string]func(*testing.T){
 		s.raiseCorrupt()
 		s.operate().takes(condition.Corrupt, "raised by hand")
 		s.isWellWith("saved")
-	},
-	"one of two static members loses its files": func(t *testing.T) {
-		all := cluster(t, 2)
-		all[0].put("saved", 1)
-		all[0].awaitStatus(status.sound)
-		assert.OK(t, os.Remove(datadir.Database.In(all[1].DataDir)))
-		all[1].operate().takes(condition.StorageFailing, "the other members are healthy")
-		all[1].isWellWith("saved")
 	},
 	"a member's database was moved": func(t *testing.T) {
 		s := cluster(t, 2)[1]

@@ -97,7 +97,7 @@ func TestProviderHealsFromEncryptedBackup(t *testing.T) {
 	}
 	var damaged shownCondition
 	await.Until(t, "the command", func() bool { damaged = m.see("damaged_value", "root"); return damaged.Command != "" })
-	assert.OK(t, os.Symlink(key, m.File("host0/backup.key")))
+	assert.OK(t, os.Symlink(key, m.File("host0/KEY_FILE")))
 	m.follow(damaged, operating{})
 	m.seeEnd("damaged_value", "root")
 	m.paste("keelson get app/web" + root + " | grep sound")

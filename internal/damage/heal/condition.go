@@ -55,7 +55,7 @@ func (h *Healer) report() {
 		if len(entries) > 1 {
 			c.Text += fmt.Sprintf(" (%d entries are damaged in all)", len(entries))
 		}
-		c.Plan, c.Reason = h.plan(entries[0])
+		h.advise(&c, entries[0])
 	}
 	h.Conditions.Set(c)
 }
@@ -74,44 +74,47 @@ func describe(e damage.Entry) string {
 
 // rebuild returns the plan for damage outside of values, which no running server can repair.
 func (h *Healer) rebuild() remedy.Plan {
-	steps := h.opts.Rebuild
-	if h.MembersAway() {
-		steps = slices.Concat([]remedy.Step{remedy.Follow(condition.MemberAway)}, steps)
+	if h.MembersAway() || len(h.opts.Rebuild) == 0 { // the cluster may need this server for its quorum
+		return nil
 	}
-	return remedy.If("you have copied what you need with keelson get", steps...).Losing("the damaged data and the latest writes, unless a backup or another member has them")
+	return remedy.If("you have copied what you need with keelson get", h.opts.Rebuild...).
+		Losing("the damaged data and the latest writes, unless a backup or another member has them")
 }
 
-// plan returns the remedy for a damaged entry. It suggests giving a value up only if neither a backup nor an absent member may still have
-// it, because an operator who follows that step loses the value for good.
-func (h *Healer) plan(e damage.Entry) (remedy.Plan, reason.Reason) {
-	last := h.outcome()
-	heal := remedy.Call("repair the value from the backup", slices.Concat([]string{"keelson", "backup", "heal"}, h.opts.SourceFlags)...)
-	var notes []string
-	switch {
+// advise adds the result of the search for an intact copy, and the plan. It suggests giving a value up only if neither a backup nor an
+// absent member may still have it, because an operator who follows that step loses the value for good.
+func (h *Healer) advise(c *condition.Condition, e damage.Entry) {
+	switch last := h.outcome(); {
 	case e.Harm == damage.Unreadable:
-		return h.rebuild(), ""
+		c.Plan = h.rebuild()
 	case h.opts.Place != nil && !last.missed[e.Position]:
-		return remedy.Do(remedy.Wait("the server has looked for the value in its backup")), ""
+		c.Plan = remedy.Do(remedy.Wait("the server has looked for the value in its backup"))
 	case last.lacksKey():
-		notes = append(notes, "The server has no key to decrypt its backup")
+		c.Text += "; the server has no key to decrypt its backup"
+		c.Plan = h.fromBackup(e)
 	case last.err != nil:
-		notes = append(notes, "The server could not repair the value from its backup, and its log says why. It retries by itself")
+		c.Text += "; the server could not repair the value from its backup, and its log says why"
+		c.Plan = h.fromBackup(e)
 	case h.MembersAway():
-		return remedy.Do(remedy.Follow(condition.MemberAway).Noting("The server then copies the value from a member that has it")), ""
-	case h.opts.Place == nil && len(h.opts.SourceFlags) > 0:
-		heal.Target = "repair the value from the newest snapshot"
+		c.Text += "; a member that may have an intact copy is not connected"
+	case h.opts.Place == nil && len(h.opts.SourceFlags) > 0: // the server does not search its snapshots
+		c.Plan = h.fromBackup(e)
 	default:
-		return h.abandon(e)
+		c.Text += "; the server has found no intact copy"
+		c.Plan, c.Reason = h.abandon(e)
 	}
-	if h.opts.Encrypted || last.lacksKey() {
-		notes = append(notes, "The name backup.key stands for the file of your secret key")
-		heal.Words = append(heal.Words, "--backup-identity-file=backup.key")
+}
+
+// fromBackup returns the plan that repairs a value from the server's own backup.
+func (h *Healer) fromBackup(e damage.Entry) remedy.Plan {
+	heal := remedy.Call("repair the value from the backup", slices.Concat([]string{"keelson", "backup", "heal"}, h.opts.SourceFlags)...)
+	if h.opts.Encrypted || h.outcome().lacksKey() {
+		heal.Words = append(heal.Words, "--backup-identity-file=KEY_FILE")
 	}
-	plan := remedy.Do(heal.Noting(strings.Join(notes, ". ")))
 	if e.Harm == damage.Old {
-		plan = plan.Or(h.compact("the backup lacks the value", e))
+		return remedy.Do(heal).Or(h.compact("the backup lacks the value", e))
 	}
-	return plan, ""
+	return remedy.Do(heal)
 }
 
 // compact returns the way that discards an old value. Only the server knows the revision for that.
@@ -123,16 +126,12 @@ func (h *Healer) compact(clause string, e damage.Entry) remedy.Plan {
 
 // abandon says how to do without a value.
 func (h *Healer) abandon(e damage.Entry) (remedy.Plan, reason.Reason) {
-	const noCopy = "The server has found no intact copy"
 	heal := remedy.If("you have a backup or a snapshot of your own", remedy.Call("repair the value from it", "keelson", "backup", "heal", "--from=BACKUP"))
 	if e.Harm == damage.Old {
-		compact := h.compact("you have no backup with that value", e)
-		compact[0].Steps[0].Note = noCopy + ". The next regular compaction discards the version too"
-		return compact.Or(heal), ""
+		return h.compact("you have no backup with that value", e).Or(heal), ""
 	}
 	// The first way has no command to paste, because a repair or a backup that the server does not know may still save the value.
-	rewrite := remedy.Tell("the key's owner to write it again").
-		Noting(noCopy + ". A repair can undo one flipped bit, as docs/emergencies/damaged.md explains")
+	rewrite := remedy.Tell("the key's owner to write it again")
 	compacted := remedy.Wait("a compaction has discarded the damaged version")
 	return remedy.If("you have no backup, and the value can be made anew", rewrite, compacted).Losing("the damaged value").
 		Or(heal).

@@ -107,7 +107,7 @@ func Run(ctx context.Context, o Options) (_ *Result, err error) {
 	} else if err := r.free(ctx); err != nil {
 		r.fail("measure the store again", err)
 	} else {
-		r.judge(ctx)
+		r.judge()
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -337,6 +337,8 @@ type state struct {
 	learners  []member
 	// absent has the members with a database of their own that have not answered.
 	absent []top.Server
+	// overviews has the responses of all servers.
+	overviews []*usagepb.OverviewResponse
 	// space is nil for etcd, which cannot count it.
 	space *usagepb.SpaceResponse
 }
@@ -350,7 +352,7 @@ func (r *run) measure(ctx context.Context) (*state, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.space, err = r.count(ctx, s.leader(), nil); err != nil && status.Code(err) != codes.Unimplemented {
+	if s.space, err = r.count(ctx, s.leader()); err != nil && status.Code(err) != codes.Unimplemented {
 		return nil, fmt.Errorf("add up the keys: %w", err)
 	}
 	for _, m := range s.databases {
@@ -367,9 +369,9 @@ func (r *run) measureAgain(ctx context.Context) error {
 	return err
 }
 
-func (r *run) count(ctx context.Context, m member, prefix []byte) (space *usagepb.SpaceResponse, err error) {
+func (r *run) count(ctx context.Context, m member) (space *usagepb.SpaceResponse, err error) {
 	err = r.call(ctx, m, func(ctx context.Context, conn top.Conn) error {
-		space, err = usagepb.NewUsageClient(conn).Space(ctx, &usagepb.SpaceRequest{Prefix: prefix, Fresh: true})
+		space, err = usagepb.NewUsageClient(conn).Space(ctx, &usagepb.SpaceRequest{Fresh: true})
 		return err
 	})
 	return space, err
@@ -383,7 +385,7 @@ func newState(overviews []*usagepb.OverviewResponse, servers []top.Server) (*sta
 	case !slices.ContainsFunc(best.Servers, (*usagepb.Server).GetLeader):
 		return nil, ErrNoLeader
 	}
-	s := new(state)
+	s := &state{overviews: overviews}
 	var leaders []member
 	for _, server := range servers {
 		i := slices.IndexFunc(overviews, func(o *usagepb.OverviewResponse) bool { return o.Responder.GetMemberId() == server.ID })

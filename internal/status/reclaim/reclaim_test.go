@@ -68,6 +68,7 @@ func (m fakeMember) Invoke(_ context.Context, method string, req, reply any, _ .
 	case *usagepb.OverviewRequest:
 		m.overview(reply.(*usagepb.OverviewResponse))
 	case *usagepb.SpaceRequest:
+		reply.(*usagepb.SpaceResponse).Rows = []*usagepb.SpaceRow{{Group: &usagepb.KeyGroup{Prefix: []byte("/a/")}}}
 		reply.(*usagepb.SpaceResponse).Total = &usagepb.Amount{Bytes: m.live * mb, OldBytes: m.oldSize() * mb, OldVersions: m.oldSize()}
 	case *pb.RangeRequest:
 	case *pb.CompactionRequest:

@@ -69,7 +69,7 @@ type Problem struct {
 func (p *Problem) SetPlan(plan remedy.Plan) {
 	p.Plan, p.Remedy, p.Command = plan, plan.String(), ""
 	for _, s := range slices.Backward(plan.Steps()) {
-		if s.Connects && len(s.Words) > 1 && (slices.Contains([]string{"status", "size", "top"}, s.Words[1]) || slices.Contains(s.Words, "--dry-run")) {
+		if s.Connects && len(s.Words) > 1 && slices.Contains([]string{"status", "size", "top"}, s.Words[1]) {
 			p.Command = s.Words.String()
 		}
 	}
@@ -132,33 +132,17 @@ func (r *Result) compactionText() string {
 
 // The code below says what a run has left undone, and why.
 
-// maxDepth limits the search for the prefix that fills a store.
-const maxDepth = 4
-
 // notable is the size of old versions that is worth a note.
 const notable = 100_000
 
 func (r *run) add(p Problem, plan remedy.Plan) {
 	if !slices.ContainsFunc(r.result.Problems, func(other Problem) bool { return other.Text == p.Text }) {
-		p.SetPlan(plan.Map(r.connected))
+		p.SetPlan(plan.Connected(r.opts.Servers.Flags))
 		r.result.Problems = append(r.result.Problems, p)
 	}
 }
 
-// connected returns the step with a command that reaches the same store. The flags precede the arguments, which may follow "--".
-func (r *run) connected(s remedy.Step) remedy.Step {
-	if s.Connects {
-		s.Words = slices.Concat(s.Words[:2], r.opts.Servers.Flags, s.Words[2:])
-	}
-	return s
-}
-
-// byDeleting returns the way that gives up keys. find shows what is under the prefix.
-func byDeleting(find remedy.Step, prefix string) remedy.Plan {
-	return health.Reclaim("you can do without some keys", find, remedy.DeleteKeys(prefix)).Losing("those keys, and the old versions of all keys")
-}
-
-var showSizes = remedy.Call("find the largest prefixes", "keelson", "size")
+var showStatus = remedy.Do(remedy.Call("see the state of the store", "keelson", "status"))
 
 func (r *run) note(format string, args ...any) {
 	r.result.Notes = append(r.result.Notes, fmt.Sprintf(format, args...))
@@ -170,8 +154,7 @@ func (r *run) fail(step string, err error) {
 		r.add(Problem{Text: "Could not " + step + ": the disk is full"}, health.Reclaim("", remedy.FreeSpace("the database that is full")))
 		return
 	}
-	r.add(Problem{Text: "Could not " + step + ": " + reason.PlainText(err.Error())},
-		health.Reclaim("", remedy.Call("find the cause", "keelson", "status"), remedy.Correct("that cause")))
+	r.add(Problem{Text: "Could not " + step + ": " + reason.PlainText(err.Error())}, showStatus)
 }
 
 // plan is the dry run. No server can tell the size of the old versions up to a revision, so it gives only a bound.
@@ -190,29 +173,24 @@ func (r *run) plan(ctx context.Context) {
 	r.result.Disarmed = alarmed && !r.now.any(func(m member) bool { return !m.roomAt(m.LiveBytes) })
 	for _, m := range r.now.databases {
 		if alarmed && !m.roomAt(m.LiveBytes) {
-			r.add(r.full(ctx, m, condition.NoSpace))
+			r.add(r.full(m, condition.NoSpace))
 			return
 		} else if m.nearlyFullAt(m.LiveBytes) {
-			r.add(r.full(ctx, m, condition.NearlyFull))
+			r.add(r.full(m, condition.NearlyFull))
 			return
 		}
 	}
 }
 
 // judge adds a problem for each condition of space that still holds.
-func (r *run) judge(ctx context.Context) {
+func (r *run) judge() {
 	failed := len(r.result.Problems) > 0
 	fullestFirst := slices.SortedFunc(slices.Values(r.now.databases), func(a, b member) int {
 		return cmp.Compare(b.SizeBytes-b.QuotaBytes, a.SizeBytes-a.QuotaBytes)
 	})
 	for _, m := range fullestFirst {
 		if m.diskFull() && !failed {
-			free := remedy.FreeSpace(remedy.DataDirectory).On(m.name)
-			if m.SharedDatabase {
-				free = remedy.FreeSpace(remedy.Database)
-			}
-			r.add(Problem{Condition: condition.DiskFull, Text: fmt.Sprintf("The disk of %s is still full. The live keys take %s", m.name, size(m.LiveBytes))},
-				health.Reclaim("", free).Or(byDeleting(showSizes, "those prefixes")))
+			r.add(Problem{Condition: condition.DiskFull, Text: fmt.Sprintf("The disk of %s is still full. The live keys take %s", m.name, size(m.LiveBytes))}, showStatus)
 		}
 		m.Alarms = r.now.leader().Alarms // a follower may not have applied the disarming yet
 		for _, c := range m.conditions(condition.NoSpace, condition.NearlyFull, condition.OldBytes, condition.NoCompaction, condition.FreeSpace) {
@@ -220,93 +198,53 @@ func (r *run) judge(ctx context.Context) {
 			switch {
 			case slices.ContainsFunc(r.result.Problems, func(p Problem) bool { return p.Condition == c.Name }):
 			case failed:
-				r.add(p, health.Reclaim("", remedy.Follow("the failure above")))
+				r.add(p, nil)
 			case r.opts.UpTo > 0:
 				r.add(p, health.Reclaim("you can do without the newer history too"))
 			case c.Name == condition.NoSpace && !r.result.Disarmed, c.Name == condition.NearlyFull:
-				r.add(r.full(ctx, m, c.Name))
+				r.add(r.full(m, c.Name))
 			case c.Name == condition.FreeSpace && m.SharedDatabase:
-				r.add(p, remedy.Do(remedy.Wait("Postgres has reused that space").
-					Noting("It returns the space to the disk only if it is at least 16 MB, and no older transaction is open")))
+				p.Text += ". Postgres returns free space to the disk only if it is at least 16 MB, and no older transaction is open"
+				r.add(p, nil)
 			default:
-				r.add(p, health.Reclaim("", remedy.Call("find the client that writes the most", "keelson", "top", "--once"), remedy.Throttle("that client")))
+				r.add(p, remedy.Do(remedy.Call("find the client that writes the most", "keelson", "top", "--once")))
 			}
 		}
 	}
 }
 
 // full says what fills a database in which nothing more can be freed.
-func (r *run) full(ctx context.Context, m member, name condition.Name) (Problem, remedy.Plan) {
+func (r *run) full(m member, name condition.Name) (Problem, remedy.Plan) {
 	p := Problem{Condition: name, Text: fmt.Sprintf("The store takes %s of its quota of %s", size(m.SizeBytes), size(m.QuotaBytes))}
 	if name == condition.NoSpace {
 		p.Text += ", so writes still fail"
 	}
-	raise := health.Reclaim("the store may grow", r.raiseQuota(m)...)
-	if m.SharedDatabase && m.LiveBytes < m.SizeBytes/2 {
-		end := health.Reclaim("other programs have old transactions in Postgres", remedy.StopOther("those transactions").Noting("They keep deleted rows"))
-		return p, end.Or(raise).Or(byDeleting(showSizes, "those prefixes"))
+	rows := r.now.space.GetRows()
+	if len(rows) == 0 {
+		return p, r.raiseQuota()
 	}
-	row := r.largest(ctx)
-	if row == nil {
-		return p, raise.Or(byDeleting(showSizes, "those prefixes"))
-	}
-	prefix := string(row.Group.GetPrefix())
-	p.Prefix = human.PrintableName(prefix)
+	row := slices.MaxFunc(rows, func(a, b *usagepb.SpaceRow) int { return cmp.Compare(a.Amount.GetBytes(), b.Amount.GetBytes()) })
+	p.Prefix = human.PrintableName(string(row.Group.GetPrefix()))
 	p.Text += fmt.Sprintf(". The live keys take %s, and %s has %s in %s", size(m.LiveBytes), p.Prefix, size(row.Amount.GetBytes()), human.Count(row.Amount.GetKeys(), "key"))
-	words := []string{"keelson", "del", "--dry-run"}
-	if row.Group.GetKind() != usagepb.KeyGroup_KIND_KEY {
-		words = append(words, "--prefix")
-	}
-	if strings.HasPrefix(prefix, "-") {
-		words = append(words, "--")
-	}
-	find := remedy.Call("look at the largest group", append(words, prefix)...).Noting("Without --dry-run, that command deletes all of those keys")
-	if find.Words.String() == "" {
-		find = showSizes
-	}
-	return p, raise.Or(byDeleting(find, p.Prefix))
+	deleting := health.Reclaim("you can do without some keys", remedy.Call("find the largest prefixes", "keelson", "size"), remedy.DeleteKeys(p.Prefix))
+	return p, r.raiseQuota().Or(deleting.Losing("those keys, and the old versions of all keys"))
 }
 
-// raiseQuota prefers the steps in the server's own plan, which name its file of settings and its service.
-func (r *run) raiseQuota(m member) []remedy.Step {
+// raiseQuota returns the way that the servers propose, which names their files of settings and their services. It may be nil.
+func (r *run) raiseQuota() remedy.Plan {
+	const clause = "the store may grow"
 	if r.opts.RaiseQuota != nil {
-		return r.opts.RaiseQuota
+		return health.Reclaim(clause, r.opts.RaiseQuota...)
 	}
-	var largest int64
-	for _, other := range r.now.databases {
-		largest = max(largest, other.QuotaBytes, other.SizeBytes)
-	}
-	set := remedy.Set("quota-backend-bytes", "").On(remedy.AllServers)
-	steps := []remedy.Step{set, remedy.Restart().On(remedy.AllServers)}
-	for _, e := range health.Join(m.OverviewResponse) {
-		all := e.Plan.Steps()
-		i := slices.IndexFunc(all, func(s remedy.Step) bool { return s.Action == set.Action && s.Target == set.Target })
-		if i >= 0 && i+1 < len(all) && all[i+1].Action == remedy.ActionRestart {
-			steps = all[i : i+2]
+	for _, c := range health.Join(r.now.overviews...) {
+		for _, way := range c.Plan {
+			if way.Steps[0].Target == health.QuotaSetting {
+				way.If = clause
+				return remedy.Plan{way}
+			}
 		}
 	}
-	steps[0].Value = fmt.Sprint(2 * largest) // another member may have a larger quota, which must not be lowered
-	return steps
-}
-
-// largest returns the group with the most live bytes, or nil. It narrows the group while one part has most of it.
-func (r *run) largest(ctx context.Context) (found *usagepb.SpaceRow) {
-	space := r.now.space
-	for depth := 0; depth < maxDepth && len(space.GetRows()) > 0; depth++ {
-		row := slices.MaxFunc(space.Rows, func(a, b *usagepb.SpaceRow) int { return cmp.Compare(a.Amount.GetBytes(), b.Amount.GetBytes()) })
-		if row.Amount.GetBytes() <= found.GetAmount().GetBytes()/2 {
-			break
-		}
-		if found = row; row.Group.GetKind() == usagepb.KeyGroup_KIND_KEY {
-			break
-		}
-		var err error
-		if space, err = r.count(ctx, r.now.leader(), row.Group.GetPrefix()); err != nil {
-			break // the wider group is an answer too
-		}
-		found = &usagepb.SpaceRow{Group: row.Group, Amount: space.Total} // a row may leave out keys that a deletion would take
-	}
-	return found
+	return nil
 }
 
 // describe adds the sizes, the members that were left out, and the history that stays.
@@ -323,13 +261,10 @@ func (r *run) describe() {
 		r.result.Databases = append(r.result.Databases, d)
 	}
 	for _, s := range r.now.absent {
-		r.add(Problem{Text: fmt.Sprintf("Member %s is left out: %s", s.Name, s.Error)},
-			health.Reclaim("it is stopped", remedy.Start().On(string(s.Name))).
-				Or(health.Reclaim("it runs", remedy.Correct("this command's --endpoints").Noting("They need that member's address"))))
+		r.add(Problem{Text: fmt.Sprintf("Member %s is left out: %s", s.Name, s.Error)}, showStatus)
 	}
 	if len(r.now.alarms(pb.AlarmType_CORRUPT)) > 0 {
-		r.add(Problem{Condition: condition.Corrupt, Text: "The alarm CORRUPT stays, and its member is left out"},
-			remedy.Do(remedy.Call("see how to replace that member", "keelson", "status")))
+		r.add(Problem{Condition: condition.Corrupt, Text: "The alarm CORRUPT stays, and its member is left out"}, showStatus)
 	}
 	for _, m := range r.now.learners {
 		r.note("The learner %s cannot be defragmented. It shrinks its file by itself.", human.PrintableName(m.name))
