@@ -159,13 +159,13 @@ var Kinds = []Kind{
 	{
 		Name: SlowDisk, Severity: Warning,
 		Meaning: "Disk latency is high. In the last five minutes, the median fsync took over 50 ms, the 99th percentile over 500 ms, or a single fsync over 5 s",
-		FindOut: "whether other programs keep the disk busy, or the disk is too slow",
+		FindOut: "whether other programs keep the disk busy, or whether the disk or the network to the database is too slow",
 		Page:    "docs/set-up/install.md#choose-the-disk",
 	},
 	{
 		Name: StorageFailing, Severity: Critical, Breaks: []Promise{Restart, Failover},
 		Meaning: "The disk or the database returns errors or hangs, or a data file was deleted, replaced or overwritten",
-		FindOut: "what the kernel's log, or the database's, says about that error",
+		FindOut: "what the kernel's log or the database's log says, and whether a missing file still exists elsewhere. Do not restart the server before that",
 		Page:    "docs/emergencies/damaged.md#if-the-disk-fails",
 	},
 	{
@@ -196,7 +196,7 @@ var Kinds = []Kind{
 		Name: AtQuota, Severity: Warning, OfStore: true, ForCustomer: true,
 		Meaning: "A key prefix has used at least 90% of the quota that was set for it",
 		FindOut: "whether you need all keys under that prefix",
-		Page:    "docs/every-day/space.md#set-a-quota",
+		Page:    "docs/every-day/space.md#when-a-prefix-is-full",
 	},
 	{
 		Name: NoCompaction, Severity: Warning, OfStore: true, Basis: ByOldVersions, ForCustomer: true,
@@ -214,7 +214,7 @@ var Kinds = []Kind{
 		Name: Retained, Severity: Advice, OfStore: true,
 		Meaning: "History that is kept after compaction, for `--history-retention` or for the continuous backup, uses at least half of the quota",
 		FindOut: "whether the backup works, and how much history you need",
-		Page:    "docs/every-day/space.md#reclaim-space",
+		Page:    "docs/every-day/undo.md#keep-more-history",
 	},
 	{
 		Name: FreeSpace, Severity: Advice, OfStore: true, Basis: BySize, ForCustomer: true,
@@ -231,7 +231,7 @@ var Kinds = []Kind{
 	{
 		Name: DamagedValue, Severity: Critical, Breaks: []Promise{Failover}, ForCustomer: true,
 		Meaning: "A stored value is corrupt, so reads that need this value fail",
-		FindOut: "whether a backup or another member has that value",
+		FindOut: "whether a backup or another member has that data. Do not restart the server before that",
 		Page:    "docs/emergencies/damaged.md",
 	},
 	{

@@ -38,7 +38,7 @@ var (
 	_ = bringsAbout(condition.DiskLow, diskLow)
 	_ = bringsAbout(condition.DiskFull, diskFull)
 	_ = bringsAbout(condition.SlowDisk, slowDisk)
-	_ = bringsAbout(condition.NoSpace, noSpace, fullOfLiveKeys, withWay(1, fullOfLiveKeys))
+	_ = bringsAbout(condition.NoSpace, noSpace, fullOfLiveKeys)
 	_ = bringsAbout(condition.NearlyFull, nearlyFull)
 	_ = bringsAbout(condition.FullSoon, fullSoon, withWay(1, fullSoon))
 	_ = bringsAbout(condition.AtQuota, atQuota, withWay(1, atQuota))
@@ -72,10 +72,10 @@ func slowDisk(t *testing.T) situation {
 	s := serve(t, "--datastore="+proxy.URL("postgres"))
 	proxy.Delay(60 * time.Millisecond)
 	s.put("k", 12)
-	return situation{server: s, hands: operator.Hands{remedy.ActionFasterDisk: operator.Only(t, remedy.Database, func() {
+	return situation{server: s, byHand: func() {
 		proxy.Delay(0)
 		s.pass(6 * time.Minute)
-	})}}
+	}}
 }
 
 // smallQuota has room for 100 values.
@@ -84,6 +84,7 @@ const smallQuota = "--quota-backend-bytes=5000000"
 func noSpace(t *testing.T) situation {
 	s := serve(t, smallQuota)
 	s.fill()
+	s.awaitText(condition.NoSpace, `of which the key "k" has`)
 	return situation{server: s, keepsKeys: true}
 }
 
@@ -93,10 +94,8 @@ func fullOfLiveKeys(t *testing.T) situation {
 	for i := 0; len(s.state().Errors) == 0; i++ {
 		_, _ = s.tryPut(fmt.Sprint("large/", i)) // the status shows the alarm
 	}
-	deleteKeys := func(remedy.Step, string) { s.mustRun("del", "--prefix", "large/") }
-	return situation{server: s, keepsKeys: true, hands: operator.Hands{
-		remedy.ActionDeleteKeys: deleteKeys, remedy.ActionWait: func(remedy.Step, string) { s.ready() },
-	}}
+	s.awaitText(condition.NoSpace, `of which the prefix "large/" has`)
+	return situation{server: s, keepsKeys: true}
 }
 
 func nearlyFull(t *testing.T) situation {
@@ -110,7 +109,10 @@ func fullSoon(t *testing.T) situation {
 	s := serve(t, smallQuota)
 	s.pass(2 * time.Minute)
 	s.put("k", 10)
-	return situation{server: s, hands: operator.Hands{remedy.ActionThrottle: func(remedy.Step, string) { s.pass(2 * time.Minute) }}}
+	return situation{server: s, hands: operator.Hands{remedy.ActionRun: func(step remedy.Step, _ string) {
+		paste(t, step.Words.String())
+		s.pass(2 * time.Minute) // the operator has stopped the client
+	}}}
 }
 
 func atQuota(t *testing.T) situation {
@@ -126,7 +128,9 @@ func atQuota(t *testing.T) situation {
 
 func oldBytes(t *testing.T) situation {
 	s := serve(t, smallQuota)
-	s.put("k", 40)
+	s.put("a/k", 40)
+	s.put("a/other", 2)
+	s.awaitText(condition.OldBytes, `of which the key "a/k" has`)
 	return situation{server: s, keepsKeys: true}
 }
 
@@ -139,7 +143,7 @@ func noCompaction(t *testing.T) situation {
 func retained(t *testing.T) situation {
 	s := serve(t, smallQuota, "--history-retention=1h")
 	s.compact(s.put("k", 60))
-	return situation{server: s, keepsKeys: true, choices: map[string]string{"DURATION": "0"}}
+	return situation{server: s, keepsKeys: true, byHand: func() { s.start(smallQuota, "--history-retention=0").ready() }}
 }
 
 func freeSpace(t *testing.T) situation {

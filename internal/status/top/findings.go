@@ -57,17 +57,12 @@ func (e *evidence) findings() []Finding {
 	e.addConditions(all[:urgent])
 	e.newKeys()
 	e.loops()
-	e.fullPrefixes()
 	e.addConditions(all[urgent:])
 	return e.found
 }
 
 func (e *evidence) add(kind, command, format string, args ...any) {
-	f := Finding{Kind: kind, Severity: condition.Warning, Text: fmt.Sprintf(format, args...), Command: command}
-	if kind == string(condition.AtQuota) {
-		f.Condition = condition.AtQuota
-	}
-	e.found = append(e.found, f)
+	e.found = append(e.found, Finding{Kind: kind, Severity: condition.Warning, Text: fmt.Sprintf(format, args...), Command: command})
 }
 
 func (e *evidence) command(words ...string) string {
@@ -139,64 +134,23 @@ func (e *evidence) conditions() []condition.Condition {
 	return health.Join(overviews...)
 }
 
-func (e *evidence) addConditions(entries []condition.Condition) {
-	for _, c := range entries {
-		switch {
-		case c.Name == condition.NoBackup: // the head of the report says so
-		case c.Name == condition.AtQuota && slices.ContainsFunc(e.found, func(f Finding) bool { return f.Condition == c.Name }):
-		default:
-			e.found = append(e.found, e.findingOf(c))
+// addConditions leaves the advice to keelson status. Only that command sees all machines, and so knows which steps are safe.
+func (e *evidence) addConditions(all []condition.Condition) {
+	for _, c := range all {
+		if c.Name == condition.NoBackup { // the head of the report says so
+			continue
 		}
-	}
-}
-
-func (e *evidence) findingOf(c condition.Condition) Finding {
-	f := Finding{Kind: cmp.Or(c.Name.Kind().InTop, string(c.Name)), Condition: c.Name, Severity: c.Severity()}
-	here := ""
-	if len(e.Servers) == 1 && len(c.Servers) == 1 {
-		here = c.Servers[0]
-	}
-	if len(e.Servers) > 1 && (!c.Name.Kind().OfStore || len(c.Servers) < len(e.answers)) {
-		c.Text += " (reported by " + remedy.List(c.Servers) + ")"
-	}
-	plan := withoutTop(c.Advice()).Connected(e.flags)
-	f.Command = remedy.Words(mainCommand(plan)).String()
-	for _, p := range plan.Paragraphs(here) {
-		f.passages = append(f.passages, passage{p.Prose(), p.Command})
-	}
-	text := oneLine(health.Sentence(c.Text) + e.culprit(c.Name))
-	if len(f.passages) == 0 {
-		f.passages = []passage{{text: text}}
-	} else {
-		f.passages[0].text = text + " " + f.passages[0].text
-	}
-	f.Text = joinPassages(f.passages, f.Command)
-	return f
-}
-
-// withoutTop drops the command that the reader is running already.
-func withoutTop(plan remedy.Plan) remedy.Plan {
-	return plan.Map(func(s remedy.Step) remedy.Step {
-		if s.Connects && len(s.Words) > 1 && s.Words[1] == "top" {
-			s.Words, s.Connects = nil, false
+		if len(e.Servers) > 1 && (!c.Name.Kind().OfStore || len(c.Servers) < len(e.answers)) {
+			c.Text += " (reported by " + remedy.List(c.Servers) + ")"
 		}
-		return s
-	})
+		e.found = append(e.found, Finding{
+			Kind: cmp.Or(c.Name.Kind().InTop, string(c.Name)), Condition: c.Name, Severity: c.Severity(),
+			Text: oneLine(health.Sentence(c.Text)), Command: e.command("keelson", "status"),
+		})
+	}
 }
 
-// culprit returns a space and a sentence about the prefix behind a condition, or "".
-func (e *evidence) culprit(name condition.Name) string {
-	switch {
-	case e.Restricted || e.Prefix != "": // the report covers only a part of the store
-	case name == condition.FullSoon && len(e.Writes) > 0:
-		most := slices.MaxFunc(e.Writes, func(a, b Writes) int { return cmp.Compare(a.Bytes, b.Bytes) })
-		return fmt.Sprintf(" The most bytes go to %s.", prefixText(most.Prefix))
-	case (name == condition.NoSpace || name == condition.NearlyFull) && len(e.Space.Children) > 0:
-		largest := e.Space.Children[0]
-		return fmt.Sprintf(" Of the live keys, %s has %s.", prefixText(largest.Prefix), formatBytes(largest.Bytes))
-	}
-	return ""
-}
+func oneLine(text string) string { return human.Escape(strings.ReplaceAll(text, "\n", " ")) }
 
 const (
 	maxFloods     = 3                      // prefixes that are looked at closely
@@ -307,9 +261,6 @@ func narrow(prefix Name, keys []string) Name {
 	return prefix
 }
 
-// maxAtQuota limits the findings about full prefixes.
-const maxAtQuota = 3
-
 // quotas returns the quotas that the user may see.
 func (c *Collector) quotas(ctx context.Context, a *answer) ([]*quotapb.QuotaStatus, error) {
 	if !a.hasLeader() {
@@ -317,34 +268,8 @@ func (c *Collector) quotas(ctx context.Context, a *answer) ([]*quotapb.QuotaStat
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
 	defer cancel()
-	resp, err := quotapb.NewQuotaClient(a.conn).List(ctx, &quotapb.QuotaListRequest{Children: maxAtQuota, KnowsExact: true})
+	resp, err := quotapb.NewQuotaClient(a.conn).List(ctx, &quotapb.QuotaListRequest{KnowsExact: true})
 	return resp.GetQuotas(), err
-}
-
-// fullPrefixes names each prefix behind the condition at_quota.
-func (e *evidence) fullPrefixes() {
-	full := 0
-	for _, q := range e.quotas {
-		for _, use := range q.GetUse() {
-			var has string
-			switch limits := q.GetLimits(); {
-			case share(use.GetBytes(), limits.GetBytes()) >= health.NearlyFull:
-				has = formatBytes(use.GetBytes()) + " of " + formatBytes(limits.GetBytes())
-			case share(use.GetKeys(), limits.GetKeys()) >= health.NearlyFull && !limits.GetExact():
-				has = fmt.Sprintf("%d of %s", use.GetKeys(), human.Count(limits.GetKeys(), "key"))
-			default:
-				continue
-			}
-			if full++; full > maxAtQuota {
-				return
-			}
-			if q.GetLimits().GetExact() {
-				e.add("at_quota", e.command("keelson", "quota", "list"), "The key %q has used %s, and writes beyond its quota fail: shrink it, or raise the quota.", use.GetPrefix(), has)
-			} else {
-				e.add("at_quota", e.command("keelson", "quota", "list"), "The prefix %q has used %s, and writes beyond its quota fail: delete keys there, or raise the quota.", use.GetPrefix(), has)
-			}
-		}
-	}
 }
 
 // suggestion is one limit for a prefix, or for an exact key.
@@ -406,44 +331,4 @@ func roundSize(n float64) string {
 	n = max(1, math.Ceil(n/step)) * step
 	unit := min(int(math.Log10(n)+1e-9)/3, 4)
 	return fmt.Sprintf("%g%s", n/math.Pow(1000, float64(unit)), []string{"B", "kB", "MB", "GB", "TB"}[unit])
-}
-
-// passage is some prose, and the command to which it leads. Both are safe to print.
-type passage struct{ text, command string }
-
-func oneLine(text string) string { return human.Escape(strings.ReplaceAll(text, "\n", " ")) }
-
-// mainCommand returns the command for a finding's JSON: the plan's released command, or else one that accepts a loss.
-// A script may run it without reading the ways.
-func mainCommand(plan remedy.Plan) []string {
-	if _, command := plan.Released(""); len(command) > 0 {
-		return command
-	}
-	for _, way := range slices.Backward(plan) {
-		if len(way.Steps) == 0 {
-			continue
-		}
-		if last := way.Steps[len(way.Steps)-1]; !last.Connects && len(last.Words) > 2 && last.Words[0] == "keelson" && last.Words[2] == "accept" {
-			return last.Words
-		}
-	}
-	return nil
-}
-
-// joinPassages returns the passages on one line. It leaves out the command apart, if that is the only one.
-func joinPassages(all []passage, apart string) string {
-	alone := !slices.ContainsFunc(all, func(p passage) bool { return p.command != "" && p.command != apart })
-	var parts []string
-	for i, p := range all {
-		switch {
-		case p.command == "":
-		case alone && i == len(all)-1:
-		case i < len(all)-1:
-			p.text += " " + p.command + "."
-		default:
-			p.text += " " + p.command
-		}
-		parts = append(parts, p.text)
-	}
-	return strings.Join(parts, " ")
 }

@@ -21,10 +21,10 @@ func TestFindings(t *testing.T) {
 		alarm(s, "NOSPACE")
 		s.overview.QuotaBytes, s.overview.SizeInUseBytes, s.space[""].Total.OldBytes = 150e6, 150e6, old
 	}
-	listed := func(s server, quoted string, names ...condition.Name) {
+	listed := func(s server, text string, names ...condition.Name) {
 		var all []condition.Condition
 		for _, name := range names {
-			all = append(all, condition.Condition{Name: name, Text: "text", Plan: remedy.Quote(quoted, nil)})
+			all = append(all, condition.Condition{Name: name, Text: text})
 		}
 		s.overview.HasConditions, s.overview.Conditions = true, health.Messages(all)
 	}
@@ -39,18 +39,16 @@ func TestFindings(t *testing.T) {
 		change            func(server)
 	}{
 		{"healthy, in a rollout", "", "", func(server) {}},
-		{"corrupt", "corrupt", "Replace the member", func(s server) { alarm(s, "CORRUPT") }},
-		{"full", "no_space", "/registry/pods/ has 5.0 MB", func(s server) { full(s, 0) }},
-		{"full of old versions", "no_space old_bytes", "but no current value.\nkeelson reclaim\n", func(s server) { full(s, 100e6) }},
+		{"corrupt", "corrupt", "CORRUPT is raised.\nkeelson status\n", func(s server) { alarm(s, "CORRUPT") }},
+		{"full", "no_space", "the quota is 150 MB", func(s server) { full(s, 0) }},
+		{"full of old versions", "no_space old_bytes", "more old versions", func(s server) { full(s, 100e6) }},
 		{"full, just compacted", "no_space", "", func(s server) { full(s, 100e6); s.overview.CompactRevision = 90_000 }},
-		{"a full disk, a loop and a warning", "disk_full hot_key disk_low", "Text. Remedy.", func(s server) {
-			listed(s, "Remedy", condition.DiskLow, condition.NoBackup, condition.DiskFull)
+		{"a full disk, a loop and a warning", "disk_full hot_key disk_low", "Text.\nkeelson status\n", func(s server) {
+			listed(s, "text", condition.DiskLow, condition.NoBackup, condition.DiskFull)
 			s.hot("/registry/configmaps/a/b", "looper", 300)
 		}},
 		{"the server's list decides", "", "", func(s server) { listed(s, ""); s.overview.Sync.MedianUs = 1e6 }},
 		{"a later version's condition", "new", `A b\u001b.`, func(s server) { listed(s, "A\nb\x1b", "new") }},
-		{"a full prefix stands once", "at_quota", "1234 of 1234 keys", func(s server) { listed(s, "", condition.AtQuota); quota(s, 0, 1234) }},
-		{"a full prefix, and no list of quotas", "at_quota", "Text.", func(s server) { listed(s, "", condition.AtQuota) }},
 		{"free space by a low estimate", "free_space", "460 MB of", func(s server) { s.overview.SizeBytes, s.overview.SizeInUseBytes = 500e6, 8192 }},
 		{"no leader", "no_leader", "", func(s server) { s.overview.Servers[0].Leader = false }},
 		{"nearly full", "nearly_full", "95%", func(s server) { s.overview.SizeBytes, s.overview.SizeInUseBytes = 1.9e9, 1.8e9 }},
@@ -66,8 +64,7 @@ func TestFindings(t *testing.T) {
 		{"loop that has ended", "", "", func(s server) { s.hot("/registry/configmaps/a/b", "looper", 300).LastUnixMs = now - 15_000 }},
 		{"status in a rollout", "", "", func(s server) { s.hot("/registry/replicasets/a/b", "kube-controller-manager", 300) }},
 		{"flood below a quota", "new_keys", "--bytes 1.3MB --keys 5000", func(s server) { s.flood("a", "maker"); quota(s, 1e9, 5000) }},
-		{"flood at its quota", "new_keys at_quota", "size.\n\n", func(s server) { s.flood("a", "maker"); quota(s, 1.3e6, 0) }},
-		{"at a quota of keys", "at_quota", "1234 of 1234 keys", func(s server) { quota(s, 0, 1234) }},
+		{"flood at its quota", "new_keys", "size.\n\n", func(s server) { s.flood("a", "maker"); quota(s, 1.3e6, 0) }},
 		{"loop on a lease", "hot_key", "stop Kubernetes.\n\n", func(s server) { s.hot("/registry/leases/a/b", "looper", 300) }},
 		{"loop on a node", "hot_key", "stop Kubernetes.\n\n", func(s server) { s.hot("/registry/minions/a", "looper", 300) }},
 		{"encrypted loop", "hot_key", "being deleted.\n\n", func(s server) {
@@ -79,11 +76,11 @@ func TestFindings(t *testing.T) {
 		}},
 		{"counter", "", "", func(s server) { s.hot("/counter", "", 300) }},
 		{"key like a flag", "hot_key", "--exact --write-rate 1kB/s -- -x", func(s server) { s.hot("-x", "m", 3000) }},
-		{"no compaction", "no_compaction", "keelson reclaim", func(s server) { s.overview.CompactedUnixMs, s.space[""].Total.OldBytes = 0, 200e6 }},
+		{"no compaction", "no_compaction", "not been compacted", func(s server) { s.overview.CompactedUnixMs, s.space[""].Total.OldBytes = 0, 200e6 }},
 		{"small and never compacted", "", "", func(s server) { s.overview.CompactedUnixMs = 0 }},
-		{"old bytes", "old_bytes", "600 MB", func(s server) { s.space[""].Total.OldBytes = 600e6 }},
-		{"retained", "retained", "--history-retention", func(s server) { s.overview.Retained = &usagepb.Retained{RetentionMs: 3_600_000, Bytes: 1.1e9} }},
-		{"free space", "free_space", "keelson reclaim", func(s server) { s.overview.SizeBytes = 500e6 }},
+		{"old bytes", "old_bytes", "more old versions", func(s server) { s.space[""].Total.OldBytes = 600e6 }},
+		{"retained", "retained", "1.1 GB", func(s server) { s.overview.Retained = &usagepb.Retained{RetentionMs: 3_600_000, Bytes: 1.1e9} }},
+		{"free space", "free_space", "are free space", func(s server) { s.overview.SizeBytes = 500e6 }},
 		{"slow disk", "slow_disk", "takes about 64ms", func(s server) { s.overview.Sync.MedianUs = 64_000 }},
 		{"one slow sync", "", "", func(s server) { s.overview.Sync = &usagepb.SyncTime{Count: 20, MedianUs: 1000, P99Us: 1e6} }},
 		{"old backup", "old_backup", "5 hours old", func(s server) { s.overview.ScheduledBackup.LastUnixMs = now - 300*minute }},
@@ -108,24 +105,6 @@ func TestFindings(t *testing.T) {
 	}
 }
 
-func TestFindingWithPlan(t *testing.T) {
-	plan := remedy.If("you want the writes", remedy.Stop(), remedy.Run("restore them", "keelson", "restore", "--data-dir=/a b"), remedy.Start()).
-		OrIf("you do not", remedy.Run("accept that", "keelson", "backup", "accept")).Losing("them")
-	s := healthy(1, 1)
-	s.overview.HasConditions = true
-	s.overview.Conditions = health.Messages([]condition.Condition{{Name: condition.BuriedWrites, Text: "text", Plan: plan}})
-	f := s.report(t).Findings[0]
-	var screen string
-	for _, l := range (layout{width: 200}).finding(f) {
-		screen += l.text + "\n"
-	}
-	wantAll(t, screen, "! Text. If you want", "\n  keelson restore '--data-dir=/a b'\n", "\n  keelson backup accept\n  This loses them.\n")
-	if wantAll(t, f.Text, "keelson restore", "This loses them."); f.Command != "keelson backup accept" {
-		t.Errorf("the command is %q", f.Command)
-	}
-}
-
-// TestFullStoreWithPrefix: the keys of one prefix say nothing about what fills the store.
 func TestFullStoreWithPrefix(t *testing.T) {
 	s := healthy(1, 1)
 	s.overview.Alarms, s.overview.QuotaBytes = []*usagepb.RaisedAlarm{{Type: "NOSPACE"}}, 150e6
@@ -133,9 +112,6 @@ func TestFullStoreWithPrefix(t *testing.T) {
 	r, err := network{"s1": s}.collector("s1").Collect(t.Context(), Query{Prefix: "/a/", Limit: 1})
 	if err != nil {
 		t.Fatal(err)
-	}
-	if got := r.Findings[0]; strings.Contains(got.Text, "/a/") {
-		t.Errorf("got %+v, want no culprit", got)
 	}
 	if got := head(r); !slices.Contains(got, fact{"Full in", "now"}) {
 		t.Errorf("the head of a full store is %v", got)

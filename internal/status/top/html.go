@@ -315,9 +315,7 @@ func (p *page) findings() g.Node {
 	}
 	return g.Group{
 		g.Map(p.Findings, func(f Finding) g.Node {
-			return h.Div(h.Class("finding"), g.Map(f.inFull(), func(p passage) g.Node {
-				return g.Group{h.P(g.Text(p.text)), g.If(p.command != "", h.Code(g.Text(p.command)))}
-			}))
+			return h.Div(h.Class("finding"), h.P(g.Text(f.Text)), g.If(f.Command != "", h.Code(g.Text(f.Command))))
 		}),
 		g.Map(p.Notes, func(note string) g.Node { return h.P(h.Class("note"), g.Text(note)) }),
 	}

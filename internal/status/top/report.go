@@ -88,21 +88,11 @@ type Summary struct {
 // Finding is one thing that is wrong. Its texts are safe to print.
 type Finding struct {
 	Kind    string `json:"kind"`              // a fixed word for scripts
-	Text    string `json:"text"`              // what is wrong, and what to do
+	Text    string `json:"text"`              // what is wrong
 	Command string `json:"command,omitempty"` // a line for a shell
 	// Condition is empty for a finding that only top can make.
 	Condition condition.Name     `json:"condition,omitempty"`
 	Severity  condition.Severity `json:"severity"`
-
-	passages []passage // nil unless the finding has a plan
-}
-
-// inFull returns the text with each command apart.
-func (f Finding) inFull() []passage {
-	if f.passages == nil {
-		return []passage{{f.Text, f.Command}}
-	}
-	return f.passages
 }
 
 // Space is the space that a prefix or a key takes. Bytes count keys and values.

@@ -99,15 +99,11 @@ func (l layout) advice(r *Report, height int) (lines []line) {
 	}
 }
 
-// finding returns a finding with each command on a line of its own.
-func (l layout) finding(f Finding) (lines []line) {
-	mark := "! "
-	for _, p := range f.inFull() {
-		lines = append(lines, l.wrap(mark+p.text, roleProblem)...)
-		if p.command != "" {
-			lines = append(lines, l.command(p.command)...)
-		}
-		mark = "  "
+// finding returns a finding with its command on a line of its own.
+func (l layout) finding(f Finding) []line {
+	lines := l.wrap("! "+f.Text, roleProblem)
+	if f.Command != "" {
+		lines = append(lines, l.command(f.Command)...)
 	}
 	return lines
 }
