@@ -22,13 +22,20 @@ func (j *judge) dropHarmful() {
 	}
 }
 
-// startsBlindly reports whether a way begins by starting a server that runs, so that its author is only cut off from that server.
-// That also holds for any start while a server is in its own start: it may just have been restored, and the others have the old data.
+// startsBlindly reports whether a way begins by starting a server that may not be stopped. Its author is then only cut off from that server.
+// Any start is blind while a server is in its own start: that one may just have been restored, and the others have the old data.
 func (j *judge) startsBlindly(w remedy.Way) bool {
 	first := w.Steps[0]
 	return first.Action == remedy.ActionStart && slices.ContainsFunc(j.Machines, func(m *Machine) bool {
 		starting := m.Self != nil && m.Self.Waits != "" && !m.Self.Spare && len(m.Self.Conditions) == 0 && !j.hasLeader()
-		return starting || slices.Contains(first.Machines, m.Name) && m.State() >= Hangs
+		return starting || slices.Contains(first.Machines, m.Name) && !m.mayBeStopped()
+	})
+}
+
+// mayBeStopped reports whether nothing speaks against that. A name without an address, or a stranger at the port, needs more than a start.
+func (m *Machine) mayBeStopped() bool {
+	return m.Stopped != nil || m.State() <= Down && !m.anyObservation(func(s Observation) bool {
+		return slices.Contains([]Reach{NoName, NoDNS, Foreign}, s.forMachines().Reach)
 	})
 }
 

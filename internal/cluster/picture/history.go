@@ -186,7 +186,7 @@ func Joining(member *View, addresses []string) (peer, client *condition.Conditio
 	newcomer.Self = &Self{Addresses: addresses}
 	find := func(port Port) *condition.Condition {
 		j := &judge{Picture: p}
-		if j.reportPort(newcomer, func(Observation) Port { return port }); len(j.Findings) == 0 {
+		if !j.reportPort(newcomer, func(Observation) Port { return port }) {
 			return nil
 		}
 		return &j.Findings[0]

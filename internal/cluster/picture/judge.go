@@ -186,7 +186,7 @@ func (j *judge) takesPart(m *Machine) bool {
 	if m.Overview != nil {
 		return health.Serves(m.Overview)
 	}
-	return m.State() == Runs && m.anyObservation(func(s Observation) bool {
+	return m.Leads || m.State() == Runs && m.anyObservation(func(s Observation) bool {
 		observer := j.Named(s.by)
 		return s.Connected && observer != nil && observer.Overview != nil && health.Serves(observer.Overview)
 	})

@@ -46,7 +46,7 @@ func (j *judge) reportPorts(m *Machine) {
 	}
 	// A server binds its peer port late in its start.
 	starting := m.Overview == nil && (m.Self == nil || m.Self.Waits != "" && !m.Self.Spare)
-	j.reportPort(m, func(s Observation) Port {
+	reported := j.reportPort(m, func(s Observation) Port {
 		if s.Connected || starting && s.Peer.Reach == Refused && !s.Runs { // the observer itself reports a connection that is the last
 			return Port{}
 		}
@@ -54,23 +54,23 @@ func (j *judge) reportPorts(m *Machine) {
 	})
 	// A firewall may admit only the clients to the client port. So one connection from another machine is enough.
 	reached := m.Overview != nil && m.Error == "" && !m.Local || m.anyObservation(func(s Observation) bool { return s.Client.Reach == Open })
-	if listens := m.Self != nil && m.Self.Waits == ""; listens && !reached {
+	if listens := m.Self != nil && m.Self.Waits == ""; listens && !reached && !reported {
 		j.reportPort(m, func(s Observation) Port { return s.Client })
 	}
 }
 
 // reportPort advises to open a port only if the machine has that address, and listens there. Only a filter on the way can then be the cause.
-func (j *judge) reportPort(m *Machine, of func(Observation) Port) {
+func (j *judge) reportPort(m *Machine, of func(Observation) Port) (reported bool) {
 	text, failed := m.unreachable(of)
 	if text == "" {
-		return
+		return false
 	}
 	host, number, _ := net.SplitHostPort(failed.Address)
 	isPeerPort := m.anyObservation(func(s Observation) bool { return s.Peer.Address == failed.Address })
 	ip, own := net.ParseIP(cmp.Or(failed.IP, host)), m.addresses()
 	var plan remedy.Plan
 	switch {
-	case failed.Reach == Foreign, ip == nil:
+	case failed.Reach == Foreign, ip == nil, len(own) == 0 && net.ParseIP(host) == nil: // the name may lead elsewhere
 	case len(own) > 0 && !ip.IsLoopback() && !slices.Contains(own, ip.String()):
 		text += ". " + m.Name + " runs, and has the address " + strings.Join(own, " and ")
 	case isPeerPort && m.Self != nil && len(m.Self.PeerPorts) > 0 && !slices.Contains(m.Self.PeerPorts, number):
@@ -80,6 +80,7 @@ func (j *judge) reportPort(m *Machine, of func(Observation) Port) {
 		plan = remedy.Do(remedy.Open(failed.Address, "the other machines").Noting("A firewall on either side can block them"))
 	}
 	j.add(m, condition.URLUnusable, text, plan)
+	return true
 }
 
 // addresses returns the machine's own addresses, or else those from which it has called.

@@ -118,6 +118,8 @@ type Machine struct {
 	// Local is set for the command's own machine. Stopped is set if the command has seen there that the server does not run.
 	Local   bool
 	Stopped *Here
+	// Leads is set if the machine has just confirmed a request of another server, as its leader.
+	Leads bool
 	// NextStart is that of Here.
 	NextStart []condition.Condition
 }
@@ -140,7 +142,9 @@ func Compose(e Evidence) *Picture {
 	}
 	if len(e.Overviews) > 0 {
 		for _, s := range e.Overviews[0].Servers {
-			p.withID(s.MemberId, s.Name).Role = roleOf(s)
+			m := p.withID(s.MemberId, s.Name)
+			m.Role = roleOf(s)
+			m.Leads = s.Leader && !p.Shared && health.Serves(e.Overviews[0])
 		}
 	}
 	if e.Own != nil {
@@ -267,7 +271,7 @@ func (m *Machine) State() State {
 		return Answers
 	case m.Stopped != nil:
 		return Down
-	case m.Self != nil && m.Self.Waits != "", m.anyObservation(func(s Observation) bool { return s.Runs }):
+	case m.Leads, m.Self != nil && m.Self.Waits != "", m.anyObservation(func(s Observation) bool { return s.Runs }):
 		return Runs
 	case m.anyObservation(func(s Observation) bool { return s.Connected && s.forMachines().Reach != Refused }): // a killed server seems connected for a moment
 		return Runs
@@ -316,7 +320,7 @@ func (p *Picture) names(holds func(*Machine) bool) (all []string) {
 	return all
 }
 
-// site returns how a machine's server is run, as far as that is known.
+// site returns how a machine's server is run. Without word from that machine, it is taken to be run like the others.
 func (p *Picture) site(m *Machine) remedy.Site {
 	switch {
 	case m.Self != nil && m.Self.Site.Name != "":
@@ -324,12 +328,12 @@ func (p *Picture) site(m *Machine) remedy.Site {
 	case m.Stopped != nil:
 		return m.Stopped.Site
 	}
-	for _, other := range p.Machines {
-		if other.Self != nil && other.Self.Site.Alike {
-			return other.Self.Site
-		}
+	var site remedy.Site
+	if i := slices.IndexFunc(p.Machines, func(other *Machine) bool { return other.Self != nil && other.Self.Site.Alike }); i >= 0 {
+		site = p.Machines[i].Self.Site
 	}
-	return remedy.Site{}
+	site.Name = m.Name
+	return site
 }
 
 // version is that of a view's JSON. A new field needs no new version.

@@ -2,6 +2,7 @@ package picture
 
 import (
 	"cmp"
+	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -9,8 +10,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/condition"
@@ -29,6 +28,7 @@ func TestScripts(t *testing.T) {
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		assert.OK(t, err)
+		var rewritten []string
 		for _, situation := range strings.Split("\n"+string(text), "\n# ")[1:] {
 			title, rest, _ := strings.Cut(situation, "\n")
 			given, want, _ := strings.Cut(rest, "----\n")
@@ -43,13 +43,20 @@ func TestScripts(t *testing.T) {
 				for line := range strings.Lines(given) {
 					w.apply(t, strings.Fields(line))
 				}
-				if got := w.verdict(); got != strings.TrimSpace(want) {
+				got := w.verdict()
+				rewritten = append(rewritten, strings.TrimSpace("# "+title+"\n"+given+"----\n"+got)+"\n")
+				if got != strings.TrimSpace(want) && !*write {
 					t.Errorf("got\n%s\nwant\n%s", got, strings.TrimSpace(want))
 				}
 			})
 		}
+		if *write {
+			assert.OK(t, os.WriteFile(file, []byte(strings.Join(rewritten, "\n")), 0o644))
+		}
 	}
 }
+
+var write = flag.Bool("write", false, "replace the verdicts of the scripts. Read the difference before you commit it")
 
 var noon = time.Date(2027, 1, 5, 12, 0, 0, 0, time.UTC)
 
@@ -71,8 +78,7 @@ type node struct {
 	cloned, smallQuota, wrongDNS bool
 	noDatabase                   bool
 	onPostgres, otherDatabase    bool
-	pooled, masqueraded, noQuota bool
-	directoryDeleted             bool
+	pooled, masqueraded          bool
 	cannotCall, hearsLeader      bool
 	noDNS, dnsHangs, pod         bool
 	seesNoBackup                 bool
@@ -80,6 +86,7 @@ type node struct {
 	largeRequests, neverRestores bool
 	otherPeerPort, tooOld        bool
 	election                     time.Duration
+	starting                     bool
 	waitsFor                     condition.Name
 	closed                       []string
 	behind                       time.Duration
@@ -142,8 +149,6 @@ func (w *world) apply(t *testing.T, words []string) {
 			n.noDatabase = true
 		case "other-database":
 			n.otherDatabase = true
-		case "directory-deleted":
-			n.filesDeleted, n.directoryDeleted = true, true
 		case "files-deleted":
 			n.filesDeleted = true
 		case "sees-no-backup":
@@ -156,14 +161,14 @@ func (w *world) apply(t *testing.T, words []string) {
 			w.leaderless = true
 		case "pooled":
 			n.pooled = true
-		case "no-quota":
-			n.noQuota = true
 		case "small-quota":
 			n.smallQuota = true
 		case "wrong-dns":
 			n.wrongDNS = true
 		case "moved":
 			n.moved = true
+		case "starting":
+			n.starting = true
 		case "superseded":
 			n.waitsFor = condition.Superseded
 		case "drops-2379", "drops-2380":
@@ -179,7 +184,7 @@ func (w *world) apply(t *testing.T, words []string) {
 }
 
 func (n *node) runs() bool   { return !n.stopped && !n.off && !n.hangs }
-func (n *node) serves() bool { return n.runs() && !n.spare && n.waitsFor == "" }
+func (n *node) serves() bool { return n.runs() && !n.spare && !n.starting && n.waitsFor == "" }
 
 // isolated reports whether the node reaches nobody. The others then have a leader or no DNS either, and do not call it.
 func (n *node) isolated() bool { return n.cannotCall || n.noDNS || n.dnsHangs }
@@ -311,21 +316,15 @@ func (w *world) overviewOf(n *node) *usagepb.OverviewResponse {
 		own = append(own, condition.Condition{Name: condition.NearlyFull, Text: "it is nearly full", Plan: raise})
 	}
 	if slices.ContainsFunc(w.nodes, func(n *node) bool { return n.otherDatabase }) {
-		own = append(own, condition.Condition{Name: condition.BackupRival, Text: "another server writes to its backup", Plan: remedy.Do(remedy.Stop())})
+		own = append(own, condition.Condition{Name: condition.BackupRival, Text: "another server writes to its backup", Plan: remedy.If("this is the copy", remedy.Stop())})
 	}
 	if w.leaderless {
 		own = append(own, condition.Condition{Name: condition.NoLeader, Text: "it has no leader", Plan: remedy.Do(remedy.Wait("the election has ended"))})
 	}
-	if n.noQuota {
-		o.QuotaBytes = 0
-	}
 	if n.filesDeleted {
-		rebuild := remedy.If("the others are healthy", remedy.Stop(), remedy.MoveAway("/data"), remedy.Start())
-		if n.directoryDeleted {
-			rebuild[0].Steps = health.Setup{Self: n.id, Rejoins: true}.Rebuild(&pb.Member{ID: n.id, Name: n.name})
-		}
+		rebuild := remedy.Do(remedy.Stop(), remedy.MoveAway("/data"), remedy.Start())
 		own = append(own, condition.Condition{
-			Name: condition.StorageFailing, Text: "its files are gone", Plan: rebuild.OrIf("they are not", remedy.PutBack("/data")).At(remedy.Site{Name: n.name}),
+			Name: condition.StorageFailing, Text: "its files are gone", Plan: rebuild.OrIf("they were moved", remedy.PutBack("/data")).At(remedy.Site{Name: n.name}),
 		})
 	}
 	answer := condition.Answer{}
@@ -360,6 +359,9 @@ func (w *world) verdict() string {
 		for i := range e.Own.Others {
 			e.Own.Others[i].Connected, e.Own.Others[i].AwaySince = false, time.Time{}
 		}
+	}
+	if n := w.withKey; n != nil && n.starting {
+		e.Asked, e.Here = nil, &Here{Name: n.name, Self: n.self()}
 	}
 	p := Compose(e)
 	if w.evicted != "" {
