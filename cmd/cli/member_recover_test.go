@@ -145,7 +145,7 @@ func TestRecoverPrefersNewerBackup(t *testing.T) {
 			loseMajority(s)
 			refusal(t, s, fmt.Sprint("has revision ", revision), "--accept-loss")
 			s.AwaitCondition(condition.NewerBackup, 1, 2)
-			s.AwaitLog(0, "The backup is newer than every running member") // an empty server gives the same advice
+			s.AwaitLog(0, "The backup is newer than every member that responds") // an empty server gives the same advice
 			s.NeverLogged("has the newest data", s.All()...)
 			restoresBackup(t, s)
 		},

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -303,5 +304,10 @@ func (s surveyor) hello(ctx context.Context, url string) (*peerspb.State, error)
 	}
 }
 
-// plainError returns the error of a call without gRPC's wrapping.
-func plainError(err error) error { return errors.New(reason.PlainText(status.Convert(err).Message())) }
+// sourceAddress differs with each call, and a condition is logged whenever its text changes.
+var sourceAddress = regexp.MustCompile(`\S+:\d+->`)
+
+// plainError returns the error of a call without gRPC's wrapping, and without the source address.
+func plainError(err error) error {
+	return errors.New(sourceAddress.ReplaceAllString(reason.PlainText(status.Convert(err).Message()), ""))
+}

@@ -125,7 +125,7 @@ func (f *Flags) Settings(restoreIfEmpty bool) start.Settings {
 func (f *Flags) Site() selfmanage.Site {
 	dir, _ := filepath.Abs(f.DataDir)
 	return selfmanage.Site{
-		Name: f.Name, DataDir: cmp.Or(dir, f.DataDir), Installation: f.Installation, Invited: f.MachineList != nil,
+		Name: f.Name, DataDir: cmp.Or(dir, f.DataDir), Installation: f.Installation,
 		InKubernetes: f.Peers().InKubernetes(), Namespace: f.Peers().Namespace(),
 	}
 }

@@ -58,7 +58,7 @@ func (m *manager) allServers() selfmanage.Peers {
 	return all
 }
 
-// withoutLeader finds out why there is no leader, once an election would have ended.
+// withoutLeader asks the other servers what they know, once an election would have ended.
 func (m *manager) withoutLeader(ctx context.Context) {
 	if m.leaderlessSince.IsZero() {
 		m.leaderlessSince = time.Now()
@@ -99,14 +99,9 @@ func (m *manager) outage(survey selfmanage.Survey) selfmanage.Outage {
 	if url == nil || slices.ContainsFunc(survey, func(a selfmanage.Answer) bool { return a.URL == *url && a.State != nil }) {
 		return survey.Outage(selfmanage.Observer{Site: m.flags.Site(), Cluster: m.Self().Cluster, Pair: m.isPair()})
 	}
-	name := *url
-	if i := slices.IndexFunc(survey, func(a selfmanage.Answer) bool { return a.URL == *url }); i >= 0 {
-		name = survey[i].Name
-	}
 	return selfmanage.Outage{
-		Why: fmt.Sprintf("the member at %s has accepted keelson member recover, and does not respond yet", *url),
-		Plan: remedy.Do(remedy.Wait(name+" has recovered")).OrIf(name+" has stopped", remedy.Start().On(name)).
-			OrIf(name+" is lost for good", remedy.Restart().On(m.flags.Name).Noting("This plan then changes")),
+		Why:  fmt.Sprintf("the member at %s has accepted keelson member recover, and does not respond yet", *url),
+		Plan: remedy.If("that member is lost for good", remedy.Restart().On(m.flags.Name)), // a restart forgets the recoverer
 	}
 }
 
@@ -208,7 +203,7 @@ type DataExtent struct {
 }
 
 var (
-	backupUncompared = &peerspb.Backup{Unknown: selfmanage.Uncompared}
+	backupUncompared = &peerspb.Backup{Unknown: "it has not been compared yet"}
 	backupUnread     = &peerspb.Backup{Unknown: "its destination has not responded yet"}
 )
 
@@ -290,7 +285,7 @@ func (w *backupWatch) forgetComparison() {
 func (w *backupWatch) reportBackup(outage selfmanage.Outage) {
 	if b := outage.Backup; outage.Newest == w.Self().Member && b.GetNewer() != "" {
 		w.conditions.Set(condition.Condition{
-			Name: condition.NewerBackup, Text: "the cluster has lost quorum, and the backup is newer than every running member: " + b.Newer, Plan: outage.Plan,
+			Name: condition.NewerBackup, Text: "the server finds no quorum, and the backup is newer than every member that responds: " + b.Newer, Plan: outage.Plan,
 		})
 		return
 	}

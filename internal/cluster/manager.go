@@ -81,9 +81,9 @@ type manager struct {
 	lastSeen    map[uint64]time.Time
 
 	// Only manager.run uses these fields.
-	leaderlessSince, troubleSince, surveyedAt time.Time
-	warnings                                  logging.Reminder
-	advice                                    logging.LatestReminder
+	leaderlessSince, troubleSince, warnedAt time.Time
+	warnings                                logging.Reminder
+	advice                                  logging.LatestReminder
 }
 
 func newManager(c *Cluster, o Options, restoredAlone bool) *manager {
@@ -173,7 +173,7 @@ func (m *manager) run(ctx context.Context) error {
 			pause = busyInterval
 		}
 		for _, c := range m.checkFlags() { // the condition needs a whole cluster
-			m.warn(c.Error())
+			m.warn(c.Text)
 		}
 		m.takeOrder(ctx)
 		select {
@@ -236,14 +236,12 @@ func (m *manager) lead(ctx context.Context) (busy bool) {
 	})
 	switch {
 	case err != nil:
-		m.warnIfLasting(func() string { return "the members cannot be changed: " + err.Error() })
+		m.warnIfLasting("the members cannot be changed: " + err.Error())
 	case step.Action != 0:
 		m.troubleSince = time.Time{}
 		wait.Nudge(m.wakeup)
 	case obstacle != nil:
-		m.warnIfLasting(func() string { return "the cluster cannot shrink: " + obstacle.Error() })
-	case v.Size().Voters+len(m.absent(ix)) < v.Wanted:
-		m.warnIfLasting(func() string { return m.describeMissing(ctx, v) })
+		m.warnIfLasting("the cluster cannot shrink: " + obstacle.Error())
 	default:
 		m.troubleSince = time.Time{}
 	}
@@ -369,39 +367,22 @@ func (m *manager) caughtUp(x *mvcc.Member, p raft.Progress) bool {
 	return len(x.ClientURLs) > 0 && !p.Copying && p.Match >= m.mark && !m.isCorrupt(x.ID)
 }
 
-// warnIfLasting logs a trouble that has lasted for QuietTime, and then once a minute. It calls describe at most once in QuietTime.
-func (m *manager) warnIfLasting(describe func() string) {
+// warnIfLasting logs a trouble that has lasted for QuietTime, and then once a minute. It logs at most once in QuietTime.
+func (m *manager) warnIfLasting(text string) {
 	if m.troubleSince.IsZero() {
 		m.troubleSince = time.Now()
 	}
-	if time.Since(m.troubleSince) < QuietTime || time.Since(m.surveyedAt) < QuietTime {
+	if time.Since(m.troubleSince) < QuietTime || time.Since(m.warnedAt) < QuietTime {
 		return
 	}
-	m.surveyedAt = time.Now()
-	m.warn(describe())
+	m.warnedAt = time.Now()
+	m.warn(text)
 }
 
 func (m *manager) warn(text string) {
 	if m.warnings.Due(text) {
 		m.logger.Warn(text)
 	}
-}
-
-func (m *manager) describeMissing(ctx context.Context, v *selfmanage.View) string {
-	text := fmt.Sprintf("the cluster has %d of its %d voters", v.Size().Voters, v.Wanted)
-	if v.Founding {
-		text += ", and serves no clients until all of them have joined"
-	}
-	if len(v.Peers) < v.Wanted && !v.ByInvitation {
-		text += fmt.Sprintf(". --peers lists only %d servers", len(v.Peers))
-	}
-	missing := v.Missing()
-	own, err := m.state(ctx, nil)
-	if err != nil || len(missing) == 0 {
-		return text
-	}
-	absent := slices.DeleteFunc(slices.Clone(m.flags.Peers()), func(p selfmanage.Peer) bool { return !slices.Contains(missing, p.Name) })
-	return fmt.Sprintf("%s. This is cluster %x; %v. keelson status says what to do", text, own.Cluster, m.surveyor().ask(ctx, absent, own))
 }
 
 // awaitReady waits until this member is a voter of a cluster that serves clients. It returns false if ctx ends first.

@@ -65,7 +65,7 @@ func TestOldCopyOfAPair(t *testing.T) {
 			s, seen := lostLoneWrites(t)
 			s.Start(0)
 			s.AwaitCondition(condition.AwaitsPartner, 1, 0)
-			s.AwaitLog(0, "has lost quorum")
+			s.AwaitLog(0, "finds no quorum")
 			s.NeverLogged("nothing is lost", 0)
 			s.Start(1)
 			awaitSuperseded(t, s, 1)

@@ -55,7 +55,7 @@ func TestWaitingMemberPrefersTheBackup(t *testing.T) {
 				assert.OK(t, os.Rename(place+".newer", place))
 				time.Sleep(6 * time.Second)
 			}
-			for i, text := 0, ""; !strings.Contains(text, "newer_backup"); i++ {
+			for i, text := 0, ""; !strings.Contains(text, "keelson restore"); i++ {
 				if text = remedy(); i > 300 || strings.Contains(text, "member recover") && !strings.Contains(text, "keelson restore") {
 					t.Fatalf("the remedy is %q", text)
 				}

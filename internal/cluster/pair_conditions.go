@@ -5,13 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
-	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/diagnose"
 	"github.com/keelson-io/keelson/server/remedy"
@@ -46,12 +43,12 @@ func (p *pair) report(ctx context.Context) error {
 }
 
 func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
-	add := func(name condition.Name, text string, plan remedy.Plan) {
-		all = append(all, condition.Condition{Name: name, Text: text, Plan: plan})
-	}
 	if !p.isPair() {
-		add(condition.WitnessUnused, "--witness has no effect, because only a cluster of two members uses it", p.howToPair())
-		return all
+		unused := condition.Condition{Name: condition.WitnessUnused, Text: "--witness has no effect, because only a cluster of two members uses it"}
+		if p.flags.MachineList != nil && p.flags.MachineList().Staying < 2 {
+			unused.Plan = remedy.Do(remedy.Call("add the second machine", "keelson", "member", "invite"))
+		}
+		return []condition.Condition{unused}
 	}
 	f := p.findings()
 	if f.witness != nil {
@@ -60,11 +57,10 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 	switch waits := p.whyWaiting(s); {
 	case p.managed.role() != voter:
 	case waits != "":
-		all = append(all, condition.Condition{
-			Name: condition.AwaitsPartner, Text: waits, Plan: p.planForWaiting(), Causes: []condition.Name{condition.NoLeader, condition.MemberAway},
-		})
+		outage := cmp.Or(p.managed.lastOutage.Load(), new(selfmanage.Outage))
+		all = append(all, condition.Condition{Name: condition.AwaitsPartner, Text: waits, Plan: outage.Plan})
 	case s.Voters == 1:
-		alone := p.oneDisk(p.planForOneDisk())
+		alone := p.oneDisk()
 		if s.Solo() && f.promotion != nil {
 			alone.Text += "; " + f.promotion.Error()
 		}
@@ -74,50 +70,22 @@ func (p *pair) judge(s raft.PairState) (all []condition.Condition) {
 		if f.pact != nil {
 			text += ": " + f.pact.Error()
 		}
-		both := p.memberPeers(0).Names()
-		plan := remedy.If("a member has just returned", remedy.Wait("the two have agreed")).
-			OrIf("the members do not have the same witness", shareWitness(both)...).
-			OrIf("a member cannot use the witness", remedy.Follow(condition.WitnessFailing))
-		if dir := fmt.Sprint(p.place); filepath.IsAbs(dir) {
-			plan = plan.OrIf("the witness is on a share that one member has not mounted", remedy.MountShare(dir).On("that member"))
-		}
-		add(condition.NoFailover, text, plan)
+		all = append(all, condition.Condition{Name: condition.NoFailover, Text: text})
 	}
 	return all
 }
 
 func (p *pair) witnessFailing(err error) condition.Condition {
-	return condition.Condition{
-		Name: condition.WitnessFailing, Text: fmt.Sprintf("the witness %s cannot be used: %v", p.place, err),
-		Plan: p.repairWitness(err).Noting("Until then, if one member fails, the other may stop too"),
+	c := condition.Condition{Name: condition.WitnessFailing, Text: fmt.Sprintf("the witness %s cannot be used: %v", p.place, err)}
+	if !errors.Is(err, witness.ErrUnfit) {
+		c.Plan = diagnose.Place(fmt.Sprint(p.place), err)
 	}
+	return c
 }
 
-func (p *pair) repairWitness(err error) remedy.Plan {
-	if errors.Is(err, witness.ErrUnfit) {
-		both := p.memberPeers(0).Names()
-		return remedy.Do(remedy.Set("witness", "PLACE").On(both...).Noting("PLACE is another directory or bucket that both share"), remedy.Restart().On(both...))
-	}
-	return diagnose.Place(fmt.Sprint(p.place), err)
-}
-
-func (r *replica) oneDisk(plan remedy.Plan) condition.Condition {
-	return condition.Condition{
-		Name: condition.OneDisk, Text: "the member " + r.nameOf(r.onlyVoter()) + " has taken over and runs alone, so new writes are on one disk only",
-		Plan: plan,
-	}
-}
-
-// partner returns the other member, if the log has one.
-func (r *replica) partner() selfmanage.Peers { return r.memberPeers(r.Self().Member) }
-
-func (p *pair) planForOneDisk() remedy.Plan {
-	partner := p.managed.lastAnswers(p.partner())
-	isBack := len(partner) > 0 && partner[0].State.GetPhase() == peerspb.State_MEMBER && partner[0].State.Cluster == p.Self().Cluster
-	if isBack || p.onlyVoter() != p.Self().Member {
-		return remedy.Do(remedy.Wait("both members vote again")).OrIf("that does not happen", selfmanage.Connect(p.memberPeers(0))...)
-	}
-	return p.managed.planForMissing(p.partner())
+// oneDisk has no plan. While the partner is missing, member_away has it.
+func (r *replica) oneDisk() condition.Condition {
+	return condition.Condition{Name: condition.OneDisk, Text: "the member " + r.nameOf(r.onlyVoter()) + " runs alone, so new writes are on one disk only"}
 }
 
 func (r *replica) onlyVoter() uint64 {
@@ -133,7 +101,7 @@ func (r *replica) onlyVoter() uint64 {
 func (c *Cluster) checkOneDisk(context.Context) []condition.Condition {
 	for _, id := range c.absent(c.store.Index()) {
 		if id != c.Self().Member && c.ActiveSince(id).IsZero() {
-			return []condition.Condition{c.oneDisk(selfmanage.Bring(c.partner()))}
+			return []condition.Condition{c.oneDisk()}
 		}
 	}
 	return nil
@@ -146,12 +114,7 @@ func (c *Cluster) checkLostWitness(context.Context) []condition.Condition {
 	}
 	return []condition.Condition{{
 		Name: condition.NoFailover, Text: "the pair has had a witness, but now runs without one, so if one member fails, the other stops too",
-		Plan: remedy.Do(shareWitness(c.memberPeers(0).Names())...),
 	}}
-}
-
-func shareWitness(both []string) []remedy.Step {
-	return []remedy.Step{remedy.Set("witness", "PLACE").On(both...).Noting("PLACE is a directory or bucket that both share"), remedy.Restart().On(both...)}
 }
 
 // whyWaiting says why a member that has lost its partner does not serve. Otherwise it returns "".
@@ -166,55 +129,4 @@ func (p *pair) whyWaiting(s raft.PairState) string {
 		return ""
 	}
 	return fmt.Sprintf("this member waits for %s, and cannot take over: %v", p.nameOf(partner), why)
-}
-
-func (p *pair) planForWaiting() (plan remedy.Plan) {
-	f, partner := p.findings(), p.managed.lastAnswers(p.partner())
-	name := remedy.List(partner.Names())
-	switch {
-	case len(partner.Silent()) > 0:
-		plan = selfmanage.Bring(partner.Peers())
-		plan[0].Steps[0].Note = "It must start on its newest data"
-	case len(partner) > 0 && partner[0].State.Phase == peerspb.State_MEMBER:
-		plan = remedy.Do(selfmanage.Connect(p.memberPeers(0))...)
-	default:
-		plan = remedy.If("the newest data of "+name+" still exists",
-			remedy.Stop().On(name), remedy.PutBack("that data").On(name), remedy.Start().On(name))
-	}
-	switch {
-	case errors.Is(f.claim, errOldData):
-		plan = plan.OrIf("the newest data of "+p.flags.Name+" still exists", remedy.Stop(), remedy.PutBack("that data"), remedy.Start())
-	case f.witness != nil:
-		plan = plan.OrIf("the witness can be repaired", remedy.Follow(condition.WitnessFailing))
-	}
-	return plan.Or(p.planWithout(name))
-}
-
-// planWithout returns the ways that give up the partner's data. A recovery may lose more than a restore, so the backup comes first.
-func (p *pair) planWithout(name string) remedy.Plan {
-	gone := "the data of " + name + " is gone for good"
-	if p.conditions.Holds(condition.NewerBackup) {
-		return remedy.If(gone, remedy.Follow(condition.NewerBackup))
-	}
-	if b := p.managed.backups.backup.Load(); b.GetNewer() == "" && b.GetUnknown() == "" {
-		return remedy.If(gone, p.flags.Site().Recover(p.flags.Name, "--accept-loss")).Losing("the writes that " + p.flags.Name + " lacks")
-	}
-	if outage := p.managed.lastOutage.Load(); outage != nil && outage.Backup != nil {
-		if ways := slices.DeleteFunc(slices.Clone(outage.Plan), func(w remedy.Way) bool { return w.Loses == "" }); len(ways) > 0 {
-			return ways
-		}
-	}
-	return remedy.If(gone, selfmanage.AwaitComparison(p.flags.Name))
-}
-
-func (p *pair) howToPair() remedy.Plan {
-	const stays, pairs = "the cluster keeps its size", "the cluster is to have two members"
-	switch {
-	case p.flags.MachineList == nil:
-		return remedy.If(stays, remedy.Unset("witness"), remedy.Restart()).OrIf(pairs, resize(2))
-	case p.flags.MachineList().Staying < 2:
-		return remedy.Do(remedy.Call("add the second machine", "keelson", "member", "invite"))
-	}
-	return remedy.If(stays, remedy.Unset("witness").On(remedy.AllServers), remedy.Restart().On(remedy.AllServers)).
-		OrIf(pairs, remedy.Wait("the other machines have been evicted"))
 }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/raft"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/protocol/peerspb"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/selfmanage"
@@ -93,49 +92,26 @@ func (c *Cluster) checkVoters(s raft.Status, goal uint64) error {
 
 // checkFlags finds flags that would keep the cluster from healing, or would let a second one be founded.
 func (m *manager) checkFlags() []condition.Condition {
-	found := func(text string, plan remedy.Plan) []condition.Condition {
-		return []condition.Condition{{Name: condition.NoReplacement, Text: text, Plan: plan}}
+	found := func(format string, args ...any) []condition.Condition {
+		return []condition.Condition{{Name: condition.NoReplacement, Text: fmt.Sprintf(format, args...)}}
 	}
 	ix := m.store.Index()
 	wanted := ix.WantedSize().Members
 	if ix.AuthEnabled() && !m.checksPeers && wanted > 1 {
-		var steps []remedy.Step
-		for _, setting := range [][2]string{{"peer-cert-file", "CERT"}, {"peer-key-file", "KEY"}, {"peer-trusted-ca-file", "CA"}} {
-			steps = append(steps, remedy.Set(setting[0], setting[1]).On(remedy.AllServers))
-		}
-		return found("authentication is on, and the peer port does not require certificates, so no server can join or be replaced",
-			remedy.Do(append(steps, remedy.Restart().On(remedy.AllServers).Noting("The peer URLs must use https"))...))
-	}
-	correct := func(clause string) remedy.Plan {
-		return remedy.If(clause, remedy.Set("peers", m.membersFirst(ix).String()), remedy.Restart())
+		return found("authentication is on, and the peer port does not require certificates, so no server can join or be replaced")
 	}
 	for _, x := range ix.Members() {
 		switch rank := m.flags.peers.Rank(x.Name); {
 		case x.Name == "" || wanted == 0 || m.flags.MachineList != nil: // the list of machines follows the cluster
 		case rank < 0:
-			return found("--peers does not list the member "+x.Name+", so this server could not contact it after a loss of its own data",
-				correct(x.Name+" stays a member").OrIf(x.Name+" is being replaced", remedy.Wait("its successor has joined")))
+			return found("--peers does not list the member %s at %v, so this server could not contact it after a loss of its own data", x.Name, x.PeerURLs)
 		case !slices.Contains(x.PeerURLs, m.flags.peers[rank].URL) && !m.hasMoved(ix) && m.callerURL(x.ID) == "":
-			return found(fmt.Sprintf("the URL of the member %s in --peers differs from the one that the cluster uses, %v", x.Name, x.PeerURLs),
-				correct(x.Name+" keeps its URL").
-					OrIf(x.Name+" is to move", remedy.Set("peers", m.flags.peers.String()).On(remedy.AllServers), remedy.Restart().On(remedy.AllServers)))
+			return found("the URL of the member %s in --peers differs from the one that the cluster uses, %v", x.Name, x.PeerURLs)
 		case rank >= wanted && wanted > 1 && len(ix.Members()) == wanted:
-			successors := slices.DeleteFunc(m.flags.peers[:wanted].Names(), func(name string) bool { return hasMember(ix, name) })
-			return found(fmt.Sprintf("--peers does not have the member %s among its first %d, so this server would not admit it again", x.Name, wanted),
-				remedy.If(x.Name+" is being replaced", remedy.Start().On(successors...)).Or(correct(x.Name+" stays a member")))
+			return found("--peers does not have the member %s among its first %d, so this server would not admit it again", x.Name, wanted)
 		}
 	}
 	return nil
-}
-
-// membersFirst returns a --peers that begins with all members, at the URLs of the log. It keeps the order of the present list.
-func (m *manager) membersFirst(ix *mvcc.Index) selfmanage.Peers {
-	members, listed := m.memberPeers(0), m.flags.peers
-	place := func(p selfmanage.Peer) int { return cmp.Or(listed.Rank(p.Name)+1, len(listed)+1) }
-	slices.SortStableFunc(members, func(a, b selfmanage.Peer) int { return place(a) - place(b) })
-	return append(members, slices.DeleteFunc(slices.Clone(listed), func(p selfmanage.Peer) bool {
-		return hasMember(ix, p.Name) || slices.ContainsFunc(members, func(x selfmanage.Peer) bool { return x.URL == p.URL })
-	})...)
 }
 
 // proveFailover adds what a claim needs: an open pact that both members hold, and a witness that can be written.
@@ -144,7 +120,7 @@ func (p *pair) proveFailover(ctx context.Context, effort condition.Effort) condi
 	if effort == condition.Full {
 		switch err := p.tryWitness(ctx, s); {
 		case ctx.Err() != nil:
-			return condition.Evidence{State: condition.NotKnown, Text: "the witness has not responded in time: check its mount or the network to it"}
+			return condition.Evidence{State: condition.NotKnown, Text: "the witness has not responded in time"}
 		case err != nil:
 			return condition.KeptUnless(p.witnessFailing(err))
 		}
@@ -167,38 +143,64 @@ func (p *pair) tryWitness(ctx context.Context, s raft.PairState) error {
 	return err
 }
 
-// Absence implements store.Redundancy. It returns the plans for a missing leader, and for missing members.
+// Absence implements store.Redundancy.
 func (c *Cluster) Absence() store.Absence {
-	a := store.Absence{Founding: c.role() == founding}
-	away := c.away()
+	a, away := store.Absence{Founding: c.role() == founding}, c.away()
 	if len(away) > 0 {
-		a.OfLeader = selfmanage.Bring(away)
-	} else {
-		a.OfLeader = remedy.Do(remedy.Wait("the election has ended")).OrIf("that takes more than a minute", selfmanage.Connect(c.memberPeers(0))...)
+		a.Missing = "the server has no connection to " + remedy.List(away.Names())
 	}
-	leader, _, _, _ := c.log.Leader()
-	switch {
+	switch leader, _, _, _ := c.log.Leader(); {
 	case c.manager != nil:
-		a.OfMembers = c.manager.planForMissing(away)
-		if outage := c.manager.lastOutage.Load(); outage != nil {
-			a.WhyNoLeader, a.OfLeader, a.OfMembers = outage.Why, outage.Plan, remedy.Do(remedy.Follow(condition.NoLeader))
-		}
+		c.manager.explain(&a, away)
 	case len(away) == 0:
-	case leader == 0 && !c.isMajority(c.ActiveSince):
-		a.OfMembers, a.OfLeader = a.OfLeader, a.OfLeader.Or(c.planWithout(away))
+	case leader == 0:
+		a.OfLeader = c.planWithout(away)
 	default:
-		a.OfMembers = a.OfLeader
+		a.OfMembers = remedy.Do(remedy.Start().On(away.Names()...))
 		for _, m := range c.store.Index().Members() {
-			if name := c.nameOf(m.ID); leader != 0 && away.Rank(name) >= 0 {
+			if name := c.nameOf(m.ID); away.Rank(name) >= 0 {
 				a.OfMembers = a.OfMembers.OrIf(name+" or its data is lost for good", removeMember(m.ID))
 			}
 		}
 	}
 	if len(away) == 0 && c.log.CopyTooLarge() {
 		a.WhyNoLeader = "this member needs a copy of the database, which does not fit on its disk"
-		a.OfLeader = remedy.Do(remedy.FreeSpace(c.flags.DataDir).Noting("The member then tries again by itself"))
+		a.OfLeader = remedy.Do(remedy.FreeSpace(c.flags.DataDir))
 	}
 	return a
+}
+
+// explain adds the wanted peers that are no members, and what the surveys have shown. Without a leader, only a survey yields a plan.
+func (m *manager) explain(a *store.Absence, away selfmanage.Peers) {
+	ix := m.store.Index()
+	wanted := cmp.Or(m.wantedMembers(), m.flags.initialSize()) // the first leader has yet to record the size
+	voters := len(votersOf(ix))
+	if isShort := len(ix.Members()) < wanted || a.Founding && voters < wanted; isShort && len(away) == 0 && m.role() != unlisted {
+		a.Missing = fmt.Sprintf("the cluster has only %d of its %d members", voters, wanted)
+		if a.Founding {
+			a.Missing += ", and serves no clients until all of them have joined"
+		}
+	}
+	if outage := m.lastOutage.Load(); outage != nil {
+		a.WhyNoLeader, a.OfLeader = outage.Why, outage.Plan
+		return
+	}
+	if a.Missing == "" {
+		return
+	}
+	missing := slices.Clone(away)
+	for rank, p := range m.flags.Peers() {
+		if rank < wanted && len(ix.Members()) < wanted && p.Name != m.flags.Name && !hasMember(ix, p.Name) {
+			missing = append(missing, p)
+		}
+	}
+	answers := m.lastAnswers(missing)
+	if asked := slices.DeleteFunc(slices.Clone(answers), func(a selfmanage.Answer) bool { return a.State == nil && a.Err == nil }); len(asked) > 0 {
+		a.Missing += ": " + asked.String()
+	}
+	if leader, _, _, _ := m.log.Leader(); leader != 0 {
+		a.OfMembers = m.planForMissing(answers)
+	}
 }
 
 // memberPeers returns the members by their names, except the one with the given ID.
@@ -224,8 +226,16 @@ func (c *Cluster) away() selfmanage.Peers {
 	})
 }
 
-// planWithout returns the ways of a static cluster whose quorum is lost for good.
-func (c *Cluster) planWithout(lost selfmanage.Peers) (plan remedy.Plan) {
+// planWithout returns the plan of a static member that has no leader, and no connection to some members.
+func (c *Cluster) planWithout(lost selfmanage.Peers) remedy.Plan {
+	plan := remedy.Do(remedy.Start().On(lost.Names()...))
+	// A restored member publishes its URLs under its first leader. Until then the others may have the old data, and would undo the restore.
+	if self := c.store.Index().MemberByID(c.Self().Member); c.Self().Origin != 0 && self != nil && len(self.ClientURLs) == 0 {
+		plan[0].If = selfmanage.Be(lost.Names()) + " restored from the same backup as " + c.flags.Name
+	}
+	if c.isMajority(c.ActiveSince) {
+		return plan
+	}
 	others := slices.DeleteFunc(c.memberPeers(c.Self().Member).Names(), func(other string) bool { return lost.Rank(other) >= 0 })
 	survivors := append([]string{c.flags.Name}, others...)
 	for i, name := range survivors {
@@ -245,58 +255,36 @@ func (c *Cluster) forceNewCluster(name string, others []string) (steps []remedy.
 		steps = append(steps, remedy.Stop().On(others...), remedy.MoveAway(remedy.DataDirectory).On(others...))
 	}
 	steps = append(steps, selfmanage.Force(name, remedy.Restart())...)
-	steps[len(steps)-1].Note = `The other members must stay off. "Force a new cluster" in docs/emergencies/no-leader.md says how to add them again`
+	steps[len(steps)-1].Note = "The other members must stay off"
 	return steps
 }
 
 func removeMember(id uint64) remedy.Step {
-	return remedy.Call("remove the member", "keelson", "member", "remove", fmt.Sprintf("%x", id), "--id").
-		Noting("docs/advanced/by-hand.md#change-the-members says how to replace it")
+	return remedy.Call("remove the member", "keelson", "member", "remove", fmt.Sprintf("%x", id), "--id")
 }
 
-// planForMissing returns the plan for the members that are away, and for the wanted peers that are no members.
-func (m *manager) planForMissing(away selfmanage.Peers) remedy.Plan {
-	ix, peers, site := m.store.Index(), m.flags.Peers(), m.flags.Site()
-	wanted := cmp.Or(m.wantedMembers(), m.flags.initialSize()) // the first leader has yet to record the size
-	missing := slices.Clone(away)
-	for _, p := range peers[:min(wanted, len(peers))] {
-		if len(ix.Members()) < wanted && p.Name != m.flags.Name && !hasMember(ix, p.Name) {
-			missing = append(missing, p)
+// planForMissing returns the plan of a member with a leader, for the members that are away and the wanted peers that are no members.
+func (m *manager) planForMissing(missing selfmanage.Survey) remedy.Plan {
+	ix, site := m.store.Index(), m.flags.Site()
+	outside := slices.DeleteFunc(slices.Clone(missing), func(a selfmanage.Answer) bool { return hasMember(ix, a.Name) })
+	wereMembers := slices.ContainsFunc(ix.RemovedMembers(), func(x *mvcc.Member) bool { return outside.Peers().Rank(x.Name) >= 0 })
+	restored := ix.Lineage().Point().Restored != 0 && !wereMembers
+	hadEarlierHistory := restored || wereMembers || m.Self().Origin != 0
+	gather := selfmanage.Missing{Servers: missing}
+	if hadEarlierHistory && len(outside) > 0 && (len(outside) >= len(ix.Members()) || m.role() == founding) {
+		gather = selfmanage.Missing{Servers: outside, Restored: restored, Outvoting: true}
+	}
+	plan := site.Gather(gather)
+	switch {
+	case m.flags.MachineList != nil:
+		for _, name := range missing.Silent().Names() {
+			plan = plan.OrIf(name+" is lost for good", site.Evict(name))
 		}
-	}
-	if len(missing) == 0 {
-		return remedy.If("the cluster is to stay as small as it is", resize(len(ix.Members()))).
-			OrIf("it is to grow", remedy.Set("peers", "LIST").On(remedy.AllServers).Noting(fmt.Sprintf("LIST must have %d servers", wanted)),
-				remedy.Restart().On(remedy.AllServers))
-	}
-	wasMember := func(p selfmanage.Peer) bool {
-		return slices.ContainsFunc(ix.RemovedMembers(), func(x *mvcc.Member) bool { return x.Name == p.Name })
-	}
-	servers := m.lastAnswers(missing)
-	isNew := m.role() == founding || len(ix.Members()) <= wanted/2 && !slices.ContainsFunc(missing, wasMember)
-	plan := site.Gather(selfmanage.Missing{
-		Servers: servers, Own: &peerspb.State{Cluster: m.Self().Cluster, Lineage: ix.Lineage().Encode()},
-		SinceRestore: ix.Lineage().Point().Restored != 0 && isNew && len(away) == 0,
-	})
-	silent := servers.Silent().Names()
-	switch leader, _, _, _ := m.log.Leader(); {
-	case len(silent) == 0, leader == 0:
-	case site.Invited:
-		for _, name := range silent {
-			plan = plan.OrIf(name+" is lost for good", site.Evict(name).
-				Noting("A new machine that joins under the name "+name+" replaces it without an eviction"))
-		}
-	case len(away) == 0 && !site.InKubernetes:
-		plan = plan.OrIf("the cluster is to stay as small as it is", resize(len(ix.Members())))
-	default:
-		plan[0].Steps[0].Note = cmp.Or(plan[0].Steps[0].Note,
-			"A server without data joins by itself, also on a new machine: docs/every-day/members.md has the details")
+	case len(outside.Silent()) == len(missing) && !site.InKubernetes:
+		resize := remedy.Call("change the wanted size", "keelson", "member", "resize", fmt.Sprint(len(ix.Members())))
+		plan = plan.OrIf("the cluster is to stay as small as it is", resize)
 	}
 	return plan
-}
-
-func resize(members int) remedy.Step {
-	return remedy.Call("change the wanted size", "keelson", "member", "resize", fmt.Sprint(members))
 }
 
 // lastAnswers returns what the servers have said in the last survey. A server that was not asked counts as silent.

@@ -183,9 +183,6 @@ func (l *rivalWatcher) checkRivals(ctx context.Context) {
 // planAgainst returns the plan that keeps this member's history. A spare only has to stop, because the cluster does not miss it.
 func (m *manager) planAgainst(rivals selfmanage.Survey, own *peerspb.State) remedy.Plan {
 	var steps []remedy.Step
-	if own.Leader == 0 {
-		steps = append(steps, remedy.Follow(condition.NoLeader))
-	}
 	var wanted selfmanage.Survey
 	for _, a := range rivals {
 		if a.State.Phase == peerspb.State_MEMBER && m.flags.Peers().Rank(a.Name) >= m.wantedMembers() {
@@ -387,9 +384,7 @@ func (c *Cluster) refusesCaller(id uint64) bool {
 // keepOne returns the plan for a server that runs in a second cluster. more has the steps that follow its stop.
 func (c *Cluster) keepOne(name string, more ...remedy.Step) remedy.Plan {
 	steps := []remedy.Step{remedy.Stop().On(name), remedy.MoveAway(remedy.DataDirectory).On(name)}
-	return remedy.If("the cluster of "+c.flags.Name+" has your data", append(steps, more...)...).Losing("the writes that only the cluster of "+name+" has").
-		OrIf("the cluster of "+name+" has your data", remedy.Run("see the plan of that cluster", "keelson", "status", "--local").On(name).
-			Noting(`"If another member comes back" in docs/emergencies/no-leader.md says how to compare the two`))
+	return remedy.If("the cluster of "+c.flags.Name+" has your data", append(steps, more...)...).Losing("the writes that only the cluster of " + name + " has")
 }
 
 // falseRemoval returns the condition while the reports go on that checkRemovalReport has disproved.

@@ -386,7 +386,7 @@ func recoveryPassesLostTerms(t *testing.T) {
 	seen := headerOf(s, 1)
 	s.Empty(1, 2)
 	s.Start(0)
-	s.AwaitLog(0, "has lost quorum")
+	s.AwaitLog(0, "finds no quorum")
 	order(t, s, datadir.RecoverWithLoss, 0)
 	s.Start(1, 2)
 	s.AwaitCluster(0, 1, 2)

@@ -14,17 +14,9 @@ import (
 // RestoreAlone is the advice for a restore that cannot wait for all peers.
 const RestoreAlone = "If a machine is lost for good, run keelson restore --alone on one stopped, empty server, which then serves without the others"
 
-// Uncompared is the peerspb.Backup.Unknown of a member that will soon have compared its data with the backup. Members send it to each other.
-const Uncompared = "it has not been compared yet"
-
-// AwaitComparison returns the step that stands in for a recovery until then.
-func AwaitComparison(member string) remedy.Step {
-	return remedy.Wait(member + " has compared its data with the backup").Noting("This plan then changes")
-}
-
-// Outage explains why a server finds no leader.
+// Outage says what a server without a leader has heard from the others. It cannot tell a server that is down from one that it cannot reach.
 type Outage struct {
-	// Why says what is wrong, and Plan what the operator can do.
+	// Why has the answers, and Plan what the operator can do. Plan may be empty.
 	Why  string
 	Plan remedy.Plan
 	// Newest is the ID of the only member that may recover. It is 0 if none may.
@@ -35,8 +27,8 @@ type Outage struct {
 	Backup *peerspb.Backup
 }
 
-// Advice returns the cause and the plan, for a log or an error.
-func (o Outage) Advice() string { return o.Why + ". " + o.Plan.String() }
+// Advice returns the answers and the plan, for a log or an error.
+func (o Outage) Advice() string { return strings.TrimSuffix(o.Why+". "+o.Plan.String(), ". ") }
 
 // Observer is the server that examines an outage.
 type Observer struct {
@@ -56,10 +48,7 @@ func (s Survey) Outage(o Observer) Outage {
 		switch {
 		case a.State.Leader == 0:
 		case a.State.Cluster == cluster:
-			return Outage{
-				Why:  fmt.Sprintf("the cluster has a leader, according to %s, but the leader cannot reach this server", a.Name),
-				Plan: remedy.Do(Connect(self.Peers())...),
-			}
+			return Outage{Why: fmt.Sprintf("%s has a leader, but %s has none", a.Name, o.Name)}
 		default:
 			return Outage{
 				Why:  fmt.Sprintf("%v, which has a leader. This server has the data of cluster %x", a, cluster),
@@ -70,142 +59,91 @@ func (s Survey) Outage(o Observer) Outage {
 	own := all.where(func(a Answer) bool { return a.State.Cluster == cluster })
 	newest := slices.MaxFunc(own, byAge)
 	if len(newest.State.Members) == 0 {
-		plan := remedy.Do(remedy.Wait("the other members have elected a leader"))
-		if silent := s.Silent(); len(silent) > 0 {
-			plan = Bring(silent.Peers())
-		}
-		return Outage{Why: fmt.Sprintf("the cluster has no leader, and %s has not received its data yet", newest.Name), Plan: plan}
+		return Outage{Why: fmt.Sprintf("no server that responds has a leader, and %s has not received its data yet: %v", newest.Name, s)}
 	}
 	running, silent, lost := s.sortVoters(newest.State)
 	voters := len(running) + len(silent) + len(lost)
 	if len(running) > voters/2 {
-		return Outage{
-			Why:  fmt.Sprintf("%d of the %d voting members are running, but have elected no leader", len(running), voters),
-			Plan: remedy.Do(Connect(running.Peers())...).OrIf("a member's disk hangs", remedy.RepairDisk("that member")),
-		}
+		return Outage{Why: fmt.Sprintf("%d of the %d voters respond, but have elected no leader", len(running), voters)}
 	}
 	if misplaced := s.where(func(a Answer) bool { return a.misplacedIn(cluster) }); len(misplaced) > 0 {
-		names := misplaced.Names()
-		return Outage{
-			Why:  fmt.Sprintf("the cluster has no leader, because volumes are mixed up: %v", misplaced),
-			Plan: remedy.Do(remedy.Stop().On(names...), remedy.Mount(OwnVolume, remedy.DataDirectory).On(names...), remedy.Start().On(names...)),
-		}
+		return Outage{Why: fmt.Sprintf("%s finds no quorum: %v", o.Name, misplaced)} // those servers report wrong_volume
 	}
-	q := lostQuorum{Observer: o, survey: s, newest: newest, silent: silent, voters: voters, mayReturn: len(running)+len(silent) > voters/2}
-	return q.outage(fmt.Sprintf("the cluster has lost quorum, and serves no clients: only %d of its %d voters are running with their data; %v",
-		len(running), voters, slices.Concat(lost, silent)))
+	q := lostQuorum{Observer: o, survey: s, newest: newest, silent: silent, absent: slices.Concat(lost, silent)}
+	return q.outage(fmt.Sprintf("%s finds no quorum, only %d of the %d voters with their data: %v", o.Name, len(running), voters, q.absent))
 }
 
-// OwnVolume is what a server with another's volume must mount.
-const OwnVolume = "the server's own volume"
-
-// lostQuorum describes a cluster in which too few voters run with their data.
+// lostQuorum describes a cluster in which too few voters respond with their data.
 type lostQuorum struct {
 	Observer
-	survey, silent Survey
+	survey Survey
+	// absent has the other voters, and silent those of them that do not respond at all.
+	absent, silent Survey
 	newest         Answer
-	voters         int
-	// mayReturn is set if the silent voters would complete a quorum.
-	mayReturn bool
 }
 
 func (q lostQuorum) outage(why string) Outage {
 	name, revision, backup := q.newest.Name, q.newest.State.Revision, q.newest.State.Backup
-	kept, damaged := q.survey.where(Answer.isSuperseded), q.survey.where(Answer.isDamaged)
+	newest := fmt.Sprintf(". Of the members that respond, %s has the newest data, up to revision %d", name, revision)
 	switch {
 	case backup.GetNewer() != "":
-		why += fmt.Sprintf(". The backup is newer than every running member: %s, and %s has revision %d", backup.Newer, name, revision)
+		why += fmt.Sprintf(". The backup is newer than every member that responds: %s, and %s has revision %d", backup.Newer, name, revision)
 	case backup.GetUnknown() != "":
-		why += fmt.Sprintf(". Of the members, %s is the newest, with revision %d. The backup may be newer, but %s", name, revision, backup.Unknown)
+		why += newest + ". The backup may be newer, but " + backup.Unknown
 	default:
+		why += newest
 		backup = nil
-		why += ". "
-		if len(kept) > 0 {
-			why += "Of the members that are not superseded, "
-		}
-		why += fmt.Sprintf("%s has the newest data, up to revision %d", name, revision)
 	}
+	kept := q.survey.where(Answer.keepsData)
 	if len(kept) > 0 {
-		why += fmt.Sprintf(". But %v", kept)
-	}
-	if len(damaged) > 0 {
-		why += fmt.Sprintf(". But %v, which may be newer", damaged)
+		why += fmt.Sprintf(". The data on %s may be newer", remedy.List(kept.Names()))
 	}
 	if q.newest.State.Corrupt {
-		why += fmt.Sprintf(". But a CORRUPT alarm says that the data of %s differs from that of the others, so a backup is safer. "+
-			"While %[1]s is stopped, the logs name the next member", name)
+		why += fmt.Sprintf(". A CORRUPT alarm says that the data of %s differs from that of the others", name)
 	}
 	if q.Pair {
 		why += ". In a pair the other member may have taken over, so a recovery needs --accept-loss"
 	}
 	// A recovery would bury newer writes in the backup, on a server that does not serve, or on a partner that has taken over.
-	mayBeNewerElsewhere := backup != nil || len(kept)+len(damaged) > 0 || q.Pair
+	mayBeNewerElsewhere := backup != nil || len(kept) > 0 || q.Pair
 	o := Outage{Why: why, Newest: q.newest.State.Member, Lossy: mayBeNewerElsewhere, Backup: backup}
-	o.Plan = q.withoutLoss(backup).Or(q.withLoss(o))
+	if len(q.silent) > 0 { // they are members of this history
+		o.Plan = remedy.Do(remedy.Start().On(q.silent.Names()...))
+	}
+	if unread := backup != nil && backup.Newer == ""; !unread { // nobody can weigh a loss without knowing what the backup has
+		o.Plan = o.Plan.Or(q.withLoss(o))
+	}
 	return o
 }
 
-// withoutLoss returns the ways that may bring newer data back.
-func (q lostQuorum) withoutLoss(backup *peerspb.Backup) (plan remedy.Plan) {
-	if names := q.silent.Names(); len(names) > 0 {
-		start := remedy.Start().On(names...)
-		switch {
-		case !q.mayReturn:
-			start.Note = "That does not restore quorum, but those servers may have newer data"
-		case q.voters == 2: // only the witness knows whether a lone member's writes are gone
-			start.Note = "It must start on its newest data"
-		default:
-			start.Note = "With their data nothing is lost. " + q.howToShrink()
-		}
-		plan = remedy.Do(start)
-		if listed := q.silent.where(func(a Answer) bool { return a.URL != "" }); len(listed) > 0 {
-			plan = plan.OrIf(Be(listed.Names())+" running", Connect(listed.Peers())...)
-		}
-	}
-	if names := q.survey.where(Answer.isDamaged).Names(); len(names) > 0 {
-		plan = plan.OrIf("you need the damaged data", remedy.Run("see how to repair it", "keelson", "status", "--local").On(names...))
-	}
-	if backup.GetNewer() == "" && backup.GetUnknown() != "" && backup.GetUnknown() != Uncompared {
-		plan = plan.OrIf("the backup may still exist", remedy.RepairPlace("the backup's destination").On(q.newest.Name).Noting("This plan then changes"))
-	}
-	return plan
-}
+// keepsData reports whether a server has data that it does not serve.
+func (a Answer) keepsData() bool { return a.isSuperseded() || a.isDamaged() }
 
-// withLoss returns the ways that continue without the silent voters.
+// withLoss returns the ways that continue without the absent voters. Each has a condition, because a voter whose disk is only not
+// mounted has no data either.
 func (q lostQuorum) withLoss(o Outage) (plan remedy.Plan) {
 	name, gone := q.newest.Name, ""
-	if len(q.silent) > 0 {
-		gone = Be(q.silent.Names()) + " lost for good"
+	if names := q.absent.where(func(a Answer) bool { return !a.keepsData() }).Names(); len(names) > 0 {
+		gone = "the data of " + remedy.List(names) + " is lost for good"
 	}
-	if o.Backup.GetUnknown() == Uncompared {
-		return remedy.If(gone, AwaitComparison(name))
-	}
-	and := func(clause string) string {
-		if gone == "" {
-			return clause
-		}
-		return gone + ", and " + clause
-	}
-	var flags []string
-	if o.Lossy {
-		flags = []string{"--accept-loss"}
-	}
-	clause := gone
-	if o.Backup.GetNewer() != "" {
+	and := func(clause string) string { return strings.TrimPrefix(gone+", and "+clause, ", and ") }
+	clause := cmp.Or(gone, "you keep the data of "+name)
+	if o.Backup != nil {
 		// The last way needs no other machine. The first may be simpler, if all of them run.
 		ways, silent := remedy.Decode(o.Backup.Plan, o.Backup.Steps, nil), q.survey.Silent().Names()
 		if len(silent) > 0 && len(ways) > 0 {
 			ways = ways[len(ways)-1:]
 		}
 		if len(ways) > 0 {
-			plan = remedy.If(gone, withoutMachines(ways[0].Steps, silent)...).Losing("the writes that the backup lacks")
+			plan = remedy.If(cmp.Or(gone, "you keep the backup"), withoutMachines(ways[0].Steps, silent)...).Losing("the writes that the backup lacks")
 		}
-	}
-	if o.Backup != nil {
 		clause = and("you do without the backup")
 	}
-	recovery := q.Recover(name, flags...).Noting("The other servers then join " + name)
-	plan = plan.OrIf(clause, recovery).Losing(fmt.Sprintf("the writes that %s lacks", name))
+	var flags []string
+	if o.Lossy {
+		flags = []string{"--accept-loss"}
+	}
+	plan = plan.OrIf(clause, q.Recover(name, flags...)).Losing(fmt.Sprintf("the writes that %s lacks", name))
 	for _, a := range q.survey.where(Answer.isSuperseded) {
 		if q.survey.newestKept(a.State, a.Name) == a.Name {
 			plan = plan.OrIf(and("you keep the data of "+a.Name), q.Recover(a.Name, "--accept-loss")).Losing(fmt.Sprintf("the writes that %s lacks", a.Name))
@@ -223,18 +161,6 @@ func withoutMachines(steps []remedy.Step, lost []string) (rest []remedy.Step) {
 		}
 	}
 	return rest
-}
-
-// howToShrink is for an operator who has stopped servers to make the cluster smaller.
-func (q lostQuorum) howToShrink() string {
-	switch {
-	case q.InKubernetes:
-		return fmt.Sprintf("After kubectl scale, that means to scale back to %d. Only helm upgrade --set replicas=N shrinks the cluster",
-			max(int(q.newest.State.Wanted), q.voters))
-	case q.Invited:
-		return "Only keelson member evict shrinks the cluster"
-	}
-	return "Only keelson member resize shrinks the cluster"
 }
 
 // byAge orders the members of one history, as an election of Raft does. The last one has the newest data. The name breaks a tie, so that

@@ -18,8 +18,6 @@ type Site struct {
 	// DataDir is absolute.
 	Name, DataDir string
 	Installation
-	// Invited is set if machines come with "keelson join".
-	Invited bool
 	// InKubernetes is set if the servers are pods, as in the Helm chart.
 	InKubernetes bool
 	// Namespace is that of the pods, or "".
@@ -204,20 +202,6 @@ func StartAnew(all Peers, meanwhile ...remedy.Step) remedy.Plan {
 	return remedy.Do(slices.Concat([]remedy.Step{remedy.Stop().On(names...), move}, meanwhile, []remedy.Step{remedy.Start().On(names...)})...)
 }
 
-// Connect returns the steps that let the other members reach these servers.
-func Connect(servers Peers) (steps []remedy.Step) {
-	for _, p := range servers {
-		steps = append(steps, remedy.Open(p.URL, "the other members").On(p.Name))
-	}
-	return steps
-}
-
-// Bring returns the plan for servers that do not answer. It starts them, or else opens their peer ports.
-func Bring(silent Peers) remedy.Plan {
-	names := silent.Names()
-	return remedy.Do(remedy.Start().On(names...)).OrIf(Be(names)+" running", Connect(silent)...)
-}
-
 // Discard returns the steps that bring servers with another history into the cluster of the member own.
 func (s Site) Discard(own *peerspb.State, rivals Survey) (steps []remedy.Step) {
 	if replaced := rivals.where(func(a Answer) bool { return s.Installed() && isReplaced(a.State, own) }); len(replaced) == len(rivals) {
@@ -241,39 +225,32 @@ func isReplaced(x, restored *peerspb.State) bool {
 type Missing struct {
 	// Servers has their last answers.
 	Servers Survey
-	// Own is the member's state.
-	Own *peerspb.State
-	// SinceRestore is set if the cluster was restored, and these servers have not joined since. They may have the data from before.
-	SinceRestore bool
+	// Restored is set if the cluster was restored, and these servers have never been its members. They may have the data from before.
+	Restored bool
+	// Outvoting is set if they may have the data of an earlier history, and are enough to elect a leader of their own.
+	Outvoting bool
 }
 
-// Gather returns the plan that makes the missing servers members.
+// Gather returns the plan that makes the missing servers members. It is empty if their answers show no step.
+//
+// Servers that start on the data of an earlier history give way only if they reach this member. Otherwise they elect a leader, and undo
+// the restore or the recovery. So no way starts them on that data without a condition.
 func (s Site) Gather(m Missing) remedy.Plan {
-	silent := m.Servers.Silent()
-	connecting := m.Servers.where(func(a Answer) bool { return a.isMember() && a.State.Cluster == m.Own.Cluster })
-	rivals := m.Servers.where(func(a Answer) bool { return a.isSuperseded() || a.isMember() && a.State.Cluster != m.Own.Cluster })
-	waiting := m.Servers.where(func(a Answer) bool { return !a.isSilent() && !a.isSuperseded() && !a.isMember() })
-	var steps []remedy.Step
-	var loses string
-	switch old := slices.Concat(silent, rivals); {
-	case m.SinceRestore && len(old) > 0 && (s.Installed() || len(silent) > 0):
-		steps, loses = s.Rejoin(old), "the writes on "+remedy.List(old.Names())+" that the restore lacks"
-	case len(silent) == len(m.Servers):
-		return Bring(silent.Peers())
-	default:
-		if len(silent) > 0 {
-			steps = append(steps, remedy.Start().On(silent.Names()...))
-		}
-		if len(rivals) > 0 {
-			steps, loses = append(steps, s.Discard(m.Own, rivals)...), OnlyOn(rivals.Names()...)
-		}
+	silent, old := m.Servers.Silent().Names(), m.Servers.where(func(a Answer) bool { return a.isSilent() || a.isSuperseded() })
+	waiting := m.Servers.where(func(a Answer) bool { return !a.isSilent() && !a.isMember() }).Names()
+	switch lost := "the writes on " + remedy.List(old.Names()) + " that the restore lacks"; {
+	case m.Outvoting && m.Restored && len(old) > 0 && s.Installed(): // the operator has chosen this loss, and the command refuses unless it is safe
+		return remedy.Do(s.Rejoin(old)...).Losing(lost)
+	case m.Outvoting && m.Restored && len(silent) > 0:
+		return remedy.If(Be(silent)+" stopped", s.Rejoin(old)...).Losing(lost)
+	case m.Outvoting && len(silent) > 0:
+		return remedy.If("no earlier data of this cluster is left on "+remedy.List(silent), remedy.Start().On(silent...))
+	case len(silent) > 0:
+		return remedy.Do(remedy.Start().On(silent...))
+	case len(waiting) > 0:
+		return remedy.Do(remedy.Run("see what the server waits for", "keelson", "status", "--local").On(waiting...))
 	}
-	steps = append(steps, Connect(connecting.Peers())...)
-	if len(waiting) > 0 {
-		steps = append(steps, remedy.Run("see what the server waits for", "keelson", "status", "--local").On(waiting.Names()...).
-			Noting("The server is running, but has not joined the cluster: "+waiting.String()))
-	}
-	return remedy.Do(steps...).Losing(loses)
+	return nil
 }
 
 // Choice describes a superseded server, for the choice between its history and the other.
@@ -288,11 +265,10 @@ type Choice struct {
 // Choose returns the plan of a superseded server. Its ways keep the other history, or this one.
 func (s Site) Choose(c Choice) (plan remedy.Plan) {
 	self := Survey{{Peer: Peer{Name: s.Name}, State: c.Own}}
-	silent := c.Survey.Silent()
 	var steps []remedy.Step
 	if led, _ := c.Survey.Led(); led == nil {
-		if len(silent) > 0 {
-			steps = append(steps, remedy.Start().On(silent.Names()...))
+		if silent := c.Survey.Silent().Names(); len(silent) > 0 {
+			steps = append(steps, remedy.Start().On(silent...))
 		}
 		steps = append(steps, remedy.Wait("the other history has a leader"))
 	}
@@ -310,9 +286,8 @@ func (s Site) Choose(c Choice) (plan remedy.Plan) {
 		plan = remedy.If("you keep the other history", steps...).Losing(OnlyOn(s.Name))
 	}
 	newest := c.Survey.newestKept(c.Own, s.Name)
-	return plan.Or(remedy.If("you keep the data of "+s.Name, s.revive(newest, c.Survey)...).
-		Noting("With a continuous backup, the status may then report backup_rival for some minutes").
-		Losing("the writes that only the other history has, and any writes of this history that had not reached " + newest))
+	return plan.OrIf("you keep the data of "+s.Name, s.revive(newest, c.Survey)...).
+		Losing("the writes that only the other history has, and any writes of this history that had not reached " + newest)
 }
 
 // revive returns the steps that continue with the data of one superseded server, and let all other servers copy it.
@@ -324,7 +299,7 @@ func (s Site) revive(server string, survey Survey) []remedy.Step {
 		steps = append(steps, remedy.Wait(server+" serves"))
 	}
 	for _, name := range waiting {
-		steps = append(steps, s.Accept(name).Noting("The command changes nothing if "+name+" has already rejoined by itself"))
+		steps = append(steps, s.Accept(name))
 	}
 	members := survey.where(Answer.isMember).Names()
 	if len(members) == 0 {

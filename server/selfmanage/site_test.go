@@ -17,7 +17,7 @@ func TestPlansAfterRestore(t *testing.T) {
 	down, waiting := surveyOf(own, nil, nil), surveyOf(own, kept(), kept())
 	packaged, inDir := Installation{Packaged: true}, Installation{Dir: "/b"}
 	onA := func(i Installation, s Survey) remedy.Plan {
-		return Site{Name: "a", Installation: i}.Gather(Missing{Servers: s[1:], Own: own, SinceRestore: true})
+		return Site{Name: "a", Installation: i}.Gather(Missing{Servers: s[1:], Restored: true, Outvoting: true})
 	}
 	onB := func(i Installation) remedy.Plan {
 		return Site{Name: "b", DataDir: "/data", Installation: i}.Choose(Choice{Own: waiting[1].State, Survey: waiting, Restored: true})
@@ -38,6 +38,17 @@ func TestPlansAfterRestore(t *testing.T) {
 			assert.Equal(t, outline(c.plan[0]), c.want)
 			assert.Equal(t, c.plan[0].Loses != "", true)
 		})
+	}
+}
+
+// Servers with the data of an earlier history elect a leader on it, if they do not reach the restored or recovered member.
+func TestOnlyMembersAreStartedWithoutACondition(t *testing.T) {
+	site, silent := Site{Name: "a"}, surveyOf(led("a", 3), nil, nil)[1:]
+	assert.Equal(t, site.Gather(Missing{Servers: silent}).String(), "Start the server on b and c")
+	for _, m := range []Missing{{Servers: silent, Outvoting: true}, {Servers: silent, Outvoting: true, Restored: true}} {
+		if plan := site.Gather(m); plan[0].If == "" {
+			t.Errorf("%+v: the first way has no condition: %v", m, plan)
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
+	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 )
 
@@ -90,22 +91,22 @@ func TestOutage(t *testing.T) {
 		newest uint64
 		want   string
 	}{
-		{surveyOf(empty(1), empty(1), memberOf("abc", 2, 9)), 'c', "a has no data; b has no data. c has the newest data"},
+		{surveyOf(empty(1), empty(1), memberOf("abc", 2, 9)), 'c', "a has no data; b has no data. Of the members that respond, c has the newest data"},
 		{surveyOf(with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Corrupt = true }), empty(1), empty(1)), 'a', "CORRUPT alarm"},
-		{surveyOf(memberOf("abc", 2, 9), nil, nil), 'a', "Only keelson member resize shrinks"},
+		{surveyOf(memberOf("abc", 2, 9), nil, nil), 'a', "a finds no quorum, only 1 of the 3 voters with their data: b does not respond (refused)"},
 		{surveyOf(memberOf("abc", 2, 9)), 'a', "--peers does not list it"},
-		{surveyOf(memberOf("abc", 2, 9), empty(1), nil), 'a', "Start the server on c. With their data nothing is lost"},
-		{surveyOf(memberOf("abcde", 2, 9), nil, empty(1), empty(1), empty(1)), 'a', "may have newer data"},
+		{surveyOf(memberOf("abc", 2, 9), empty(1), nil), 'a', "Start the server on c. If the data of b and c is lost for good"},
+		{surveyOf(memberOf("abcde", 2, 9), nil, empty(1), empty(1), empty(1)), 'a', "Start the server on b"},
 		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 3, 5), empty(1), empty(1), empty(1)), 'b', "log in to b and run: keelson member recover --local"},
 		{surveyOf(memberOf("abcde", 2, 9), memberOf("abcde", 2, 10), empty(1), empty(1), empty(1)), 'b', "log in to b and run: keelson member recover --local"},
 		{surveyOf(empty(1), memberOf("abcde", 2, 9), memberOf("abcde", 2, 9), empty(1), empty(1)), 'b', "log in to b and run: keelson member recover --local"},
 		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 7, 99), foreign), empty(1)), 'a', "b is a member of cluster 2"},
-		{surveyOf(memberOf("abc", 2, 9), memberOf("abc", 2, 9), nil), 0, "Allow connections from the other members"},
-		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Leader = 'c' })), 0, "has a leader, according to b"},
+		{surveyOf(memberOf("abc", 2, 9), memberOf("abc", 2, 9), nil), 0, "2 of the 3 voters respond, but have elected no leader"},
+		{surveyOf(memberOf("abc", 2, 9), with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Leader = 'c' })), 0, "b has a leader, but a has none"},
 		{surveyOf(memberOf("abc", 2, 9), with(memberOf("b", 2, 9), func(s *peerspb.State) { s.Cluster, s.Leader = 2, 'b' })), 0, "move the data directory away on a"},
-		{surveyOf(memberOf("ab", 2, 9), nil), 'a', "Start the server on b. It must start on its newest data"},
-		{surveyOf(memberOf("ab", 2, 9), empty(1)), 'a', "b has no data. a has the newest data"},
-		{surveyOf(memberOf("abc", 2, 9), misplaced(1), nil), 0, "volumes are mixed up: b has the volume of c"},
+		{surveyOf(memberOf("ab", 2, 9), nil), 'a', "Start the server on b"},
+		{surveyOf(memberOf("ab", 2, 9), empty(1)), 'a', "If the data of b is lost for good"},
+		{surveyOf(memberOf("abc", 2, 9), misplaced(1), nil), 0, "no quorum: b has the volume of c"},
 		{surveyOf(memberOf("abc", 2, 9), misplaced(2), nil), 'a', "a has the newest data"},
 		{surveyOf(empty(1), memberOf("", 0, 0)), 0, "has not received its data"},
 	} {
@@ -118,12 +119,11 @@ func TestOutage(t *testing.T) {
 // A recovery needs --accept-loss if a backup is newer or cannot be read, or if a superseded or damaged server answers.
 func TestOutageNamesDataThatARecoveryMayLose(t *testing.T) {
 	const (
-		newer    = "The backup is newer than every running member: timeline 2"
+		newer    = "The backup is newer than every member that responds: timeline 2"
 		unknown  = "The backup may be newer, but it is unreachable"
-		without  = "If b is lost for good, stop the server on a and c"
-		among    = "Of the members that are not superseded"
+		without  = "If the data of c and b is lost for good, stop the server on a and c"
+		kept     = "The data on b may be newer"
 		diverged = "you keep the data of b"
-		repair   = "you need the damaged data"
 	)
 	ahead := &peerspb.Backup{Newer: "timeline 2", Plan: observer.Restore(peersOf("abc"), nil).Encode()}
 	superseded := &peerspb.State{Phase: peerspb.State_SUPERSEDED}
@@ -137,24 +137,30 @@ func TestOutageNamesDataThatARecoveryMayLose(t *testing.T) {
 		"a newer backup":                 {ahead, empty(1), []string{newer}},
 		"a newer one, and a silent peer": {ahead, nil, []string{newer, without}},
 		"an unreadable backup":           {&peerspb.Backup{Unknown: "it is unreachable"}, empty(1), []string{unknown}},
-		"a superseded server":            {nil, superseded, []string{among, diverged}},
-		"that, and a newer backup":       {ahead, superseded, []string{newer, diverged}},
-		"a damaged server":               {nil, &peerspb.State{Phase: peerspb.State_DAMAGED}, []string{repair}},
+		"a superseded server":            {nil, superseded, []string{kept, diverged}},
+		"that, and a newer backup":       {ahead, superseded, []string{newer, kept, diverged}},
+		"a damaged server":               {nil, &peerspb.State{Phase: peerspb.State_DAMAGED}, []string{kept}},
 	} {
 		o := surveyOf(with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Backup = c.backup }), c.b, empty(1)).Outage(observer)
-		got := filter([]string{newer, unknown, without, among, diverged, repair}, func(part string) bool { return strings.Contains(o.Advice(), part) })
+		got := filter([]string{newer, unknown, without, kept, diverged}, func(part string) bool { return strings.Contains(o.Advice(), part) })
 		if !slices.Equal(got, c.want) || o.Lossy != (c.want != nil) {
 			t.Errorf("%s: got %+v, want advice with %q", name, o, c.want)
 		}
 	}
 }
 
-func TestNoRecoveryBeforeTheComparison(t *testing.T) {
-	for _, b := range []*peerspb.State{nil, empty(1), {Phase: peerspb.State_SUPERSEDED}} {
-		own := with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Backup = &peerspb.Backup{Unknown: Uncompared} })
-		plan := surveyOf(own, b, empty(1)).Outage(observer).Plan.String()
-		if strings.Contains(plan, "recover") || !strings.Contains(plan, "until a has compared its data with the backup") {
-			t.Errorf("with %v the plan is %q", b, plan)
+// A voter whose disk is not mounted has no data either. And nobody can weigh a loss while the backup cannot be read.
+func TestLossNeedsAConditionAndAReadableBackup(t *testing.T) {
+	ahead := &peerspb.Backup{Newer: "timeline 2", Plan: observer.Restore(peersOf("abc"), nil).Encode()}
+	for _, backup := range []*peerspb.Backup{nil, ahead, {Unknown: "it is unreachable"}} {
+		for _, other := range []*peerspb.State{nil, empty(1), {Phase: peerspb.State_SUPERSEDED}, {Phase: peerspb.State_DAMAGED}} {
+			own := with(memberOf("abc", 2, 9), func(s *peerspb.State) { s.Backup = backup })
+			plan := surveyOf(own, other, other).Outage(observer).Plan
+			loses := slices.ContainsFunc(plan, func(w remedy.Way) bool { return w.Loses != "" })
+			unasked := slices.ContainsFunc(plan, func(w remedy.Way) bool { return w.Loses != "" && w.If == "" })
+			if unasked || loses != (backup.GetUnknown() == "") {
+				t.Errorf("with the backup %v and the others %v, the plan is %q", backup, other, plan)
+			}
 		}
 	}
 }
@@ -170,7 +176,7 @@ func TestOnlyPodsGetAdviceForKubectl(t *testing.T) {
 	inPod := observer
 	inPod.InKubernetes, inPod.Namespace = s.Peers().InKubernetes(), s.Peers().Namespace()
 	pod := s.Outage(inPod).Advice()
-	if strings.Contains(plain, "kubectl") || !strings.Contains(pod, "scale back to 3") || !strings.Contains(pod, "kubectl exec a --namespace=default -- keelson member recover") {
+	if strings.Contains(plain, "kubectl") || !strings.Contains(pod, "kubectl exec a --namespace=default -- keelson member recover") {
 		t.Errorf("a process gets %q, and a pod %q", plain, pod)
 	}
 }

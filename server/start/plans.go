@@ -21,18 +21,18 @@ func (f *Facts) planForSuperseded() remedy.Plan {
 
 func (f *Facts) planForDamaged(survey selfmanage.Survey) (plan remedy.Plan) {
 	led, _ := survey.Led()
-	if silent := survey.Silent().Names(); led == nil && len(silent) > 0 {
-		plan = remedy.Do(remedy.Start().On(silent...).Noting("This server rejoins by itself, once a leader has all its writes"))
+	// After a restore or a recovery the silent servers may have the earlier data, and would elect a leader on it.
+	hadEarlierHistory := f.Remains.Point.Restored != 0 || len(f.Remains.Forks) > 0
+	if silent := survey.Silent().Names(); led == nil && len(silent) > 0 && !hadEarlierHistory {
+		plan = remedy.Do(remedy.Start().On(silent...))
 	}
 	switch {
 	case led == nil && f.Ended.Unsaved:
 		back := remedy.PutBack("the Raft log in " + f.Dir.RaftDir()).Noting("Its database is empty, so only its Raft log can have writes")
-		return plan.OrIf("the Raft log still exists, as on a --wal-dir that is not mounted", back, remedy.Restart()).
+		return plan.OrIf("the Raft log still exists", back, remedy.Restart()).
 			OrIf("the cluster has never had data", remedy.Stop(), f.moveDataAway(), remedy.Start())
 	case led != nil && f.Changed:
 		plan = remedy.Do(remedy.Restart())
-	case led != nil && f.Rejoined && f.Remains.Doubt == nil:
-		plan = remedy.Do(remedy.RepairDisk(f.Site.DataDir), remedy.Restart())
 	}
 	repair := []string{"keelson", "repair", "--data-dir=" + f.Site.DataDir}
 	if f.Dir.WALDir != "" {
@@ -58,15 +58,4 @@ func (f *Facts) moveDataAway() remedy.Step {
 		step.Note = "The files in " + f.Dir.WALDir + " belong to it"
 	}
 	return step
-}
-
-func (f *Facts) planForWrongVolume(owner string) remedy.Plan {
-	restarting := func(change remedy.Step) []remedy.Step {
-		if len(f.Peers) == 0 { // the server exits
-			return []remedy.Step{change, remedy.Start()}
-		}
-		return []remedy.Step{remedy.Stop(), change, remedy.Start()}
-	}
-	mount := remedy.Mount(selfmanage.OwnVolume, f.Site.DataDir).Noting("The volume that is there now belongs on " + owner)
-	return remedy.Do(restarting(mount)...).OrIf(owner+" has its volume, and this is a copy", restarting(f.moveDataAway())...)
 }

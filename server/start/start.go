@@ -240,7 +240,7 @@ func (f *Facts) replaceDamaged(survey selfmanage.Survey) Step {
 	case f.Changed: // a repair or a late mount may have brought writes that the leader was not asked about
 		obstacle = errors.New("the files have changed since this server read them: restart it")
 	case f.Rejoined && f.Remains.Doubt == nil: // a lasting fault would change the members without end, and delete what was set aside
-		obstacle = errors.New("the damage has come back since this server rejoined: examine its disk")
+		obstacle = errors.New("the damage has come back since this server rejoined")
 	default:
 		remains := *f.Remains
 		remains.Diverged = f.Ended.Diverged
@@ -394,7 +394,6 @@ func (f *Facts) wrongVolume(owner string) condition.Condition {
 	return condition.Condition{
 		Name: condition.WrongVolume,
 		Text: fmt.Sprintf("this volume belongs to %s: %s has the data of the member %[1]s, and this server is %[3]s", owner, f.DataDir, f.Name),
-		Plan: f.planForWrongVolume(owner),
 	}
 }
 

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
@@ -209,42 +208,14 @@ func (s *Store) checkMembers(context.Context) []condition.Condition {
 	if s.raft == nil {
 		return nil
 	}
-	var away []string
-	for _, m := range s.Group.Members() {
-		if m.ID != s.MemberID() && s.raft.ActiveSince(m.ID).IsZero() {
-			away = append(away, health.ServerName(m.Name, m.ID))
-		}
-	}
-	slices.Sort(away)
-	switch {
-	case len(away) > 0:
-		return s.memberAway("the server has no connection to " + strings.Join(away, ", "))
-	case len(s.Group.Members()) < s.raft.WantedMembers():
-		return s.tooFewMembers()
+	if a := s.raft.Absence(); a.Missing != "" {
+		return []condition.Condition{{Name: condition.MemberAway, Text: a.Missing, Plan: a.OfMembers}}
 	}
 	return nil
 }
 
 // MembersAway reports whether a member with a copy of its own is missing, or not connected.
 func (s *Store) MembersAway() bool { return len(s.checkMembers(context.Background())) > 0 }
-
-// tooFewMembers is for a cluster with --peers, as during its founding or after a recovery.
-func (s *Store) tooFewMembers() []condition.Condition {
-	voters := slices.DeleteFunc(slices.Clone(s.Group.Members()), (*pb.Member).GetIsLearner)
-	text := fmt.Sprintf("the cluster has only %d of its %d members", len(voters), s.raft.WantedMembers())
-	if s.raft.Absence().Founding {
-		text += ", and serves no clients until all of them have joined"
-	}
-	return s.memberAway(text)
-}
-
-func (s *Store) memberAway(text string) []condition.Condition {
-	plan := s.raft.Absence().OfMembers
-	if plan == nil { // the member has connected meanwhile
-		return nil
-	}
-	return []condition.Condition{{Name: condition.MemberAway, Text: text, Plan: plan}}
-}
 
 func (s *Store) checkQuotas(context.Context) []condition.Condition {
 	return s.fullPrefixes(func(mvcc.Range) bool { return true })

@@ -116,7 +116,9 @@ type Redundancy interface {
 
 // Absence is what a member knows about those that it misses.
 type Absence struct {
-	// OfLeader is the plan for no_leader, and OfMembers that for member_away. Each counts only while its condition holds.
+	// Missing is the text of member_away. It is empty if no member is missing.
+	Missing string
+	// OfLeader is the plan for no_leader, and OfMembers that for member_away. Either may be empty.
 	OfLeader, OfMembers remedy.Plan
 	// WhyNoLeader may be empty: only a member with --peers can ask the others.
 	WhyNoLeader string

@@ -51,7 +51,7 @@ func (s *Store) proveCommit(ctx context.Context, effort condition.Effort) condit
 	}
 	if s.IsLearner() {
 		if s.raft.Absence().Founding {
-			return condition.KeptUnless(s.tooFewMembers()...)
+			return condition.KeptUnless(s.checkMembers(ctx)...)
 		}
 		return condition.Evidence{} // it takes no clients
 	}

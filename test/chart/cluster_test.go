@@ -144,7 +144,7 @@ func TestMistakes(t *testing.T) {
 	r.settled("refusals", 3)
 
 	r.scale(1)
-	r.awaitAdvice(r.member(0), "scale back to 3")
+	r.awaitAdvice(r.member(0), "finds no quorum")
 	r.refused("pre-upgrade hooks failed", r.tryHelm("upgrade", replicas(1), "--set=resizeTimeoutSeconds=2"))
 	r.helm("upgrade", r.force()...)
 	r.settled("scaled back by an upgrade", 3)

@@ -138,7 +138,8 @@ func (e *Group) raiseAtStart(ctx context.Context) (err error) {
 	default: // a host does not wait, because it loads the store again
 		for err = e.recordHome(ctx, by()); errors.Is(err, drivers.ErrReadOnly) && !e.store.Options().SharesProcess(); err = e.recordHome(ctx, by()) {
 			const text = "the database was promoted, copied or restored, and is read-only, so the server waits until it can raise the revision"
-			plan := remedy.Do(remedy.SetDatabase("default_transaction_read_only", "off"))
+			// Operators use that setting to fence off an old primary.
+			plan := remedy.If("no other copy of this database takes writes", remedy.SetDatabase("default_transaction_read_only", "off"))
 			e.conditions.Set(condition.Condition{Name: condition.StorageFailing, Text: text, Plan: plan})
 			wait.Sleep(ctx, time.Second)
 		}

@@ -122,8 +122,7 @@ func (p *Picture) Rejoining(r Rejoin) (led *peerspb.State, joined bool, refusal 
 	case led != nil:
 		return nil, false, refuse(r.Site, "the others have no quorum without this server, so it may have the newest writes: "+others.String(), remedy.Do(status))
 	case others.HasMember():
-		return nil, false, refuse(r.Site, "no other member has a leader, so there is no cluster to join: "+others.String(),
-			remedy.If("a restore has just finished", remedy.Run("run this command again")).OrIf("that does not help", status))
+		return nil, false, refuse(r.Site, "no other member has a leader yet, so there is no cluster to join: "+others.String(), remedy.Do(status))
 	}
 	return nil, false, refuse(r.Site, "no other member runs with data, so this server may have the last copy: "+others.String(),
 		remedy.If("another member was restored", remedy.StartOther("that member"), remedy.Run("run this command again")).
