@@ -130,6 +130,11 @@ func TestStatusAfterRecover(t *testing.T) {
 		})
 	}
 	awaitStatus("only 1 of its 3 members", true)
+	// The member cannot know that the others are empty. On their old data they could elect a leader of their own.
+	starts := func(p remedy.Plan) bool { return len(p) > 0 && p[0].Steps[0].Action == remedy.ActionStart }
+	if way, sure := planOf(t, s, 2, condition.MemberAway, starts).Sure(); sure {
+		t.Errorf("the recovered member advises %v", way)
+	}
 	s.Start(0, 1)
 	awaitStatus("member_away", false)
 }

@@ -66,10 +66,12 @@ func TestPlanOfRestoredMemberKeepsTheRestore(t *testing.T) {
 	t.Parallel()
 	s := restoredFirst(t)
 	s.Start(0)
-	plan := planOf(t, s, 0, condition.MemberAway, func(remedy.Plan) bool { return true })
-	if plan[0].Loses == "" {
-		t.Errorf("the plan names no loss: %v", plan)
-	}
+	plan := planOf(t, s, 0, condition.MemberAway, func(p remedy.Plan) bool {
+		if way, sure := p.Sure(); sure && way.Steps[0].Action == remedy.ActionStart {
+			t.Fatalf("the plan would undo the restore: %v", p)
+		}
+		return len(p) > 0 && p[0].Loses != ""
+	})
 	operator.Follow(t, condition.MemberAway, plan[0], handsOn(t, s))
 	s.WantKeys("first", s.All()...)
 }

@@ -234,3 +234,27 @@ func (m members) identity(t *testing.T, i int) raft.Identity {
 	}
 	return raft.Identity{Cluster: founders.ClusterID, Member: self}
 }
+
+// The other members may still have the old data. If the operator started them, they would elect a leader, and undo the restore.
+func TestRestoredMemberDoesNotAdviseToStartTheOthers(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		m, snapshot := newMembers(t, 3), drivers.BatchID{1}
+		m.restore(t, 0, snapshot)
+		first, _ := m.StartOne(t, 0)
+		if way, sure := clusterOf(first).Absence().OfLeader.Sure(); sure {
+			t.Errorf("before its first leader, the member advises %v", way)
+		}
+
+		m.restore(t, 1, snapshot)
+		second, stop := m.StartOne(t, 1)
+		putSomewhere(t, "k", first, second)
+		await.Until(t, "the member to publish its URLs", func() bool {
+			return len(first.Data.Index().MemberByID(m.identity(t, 0).Member).ClientURLs) > 0
+		})
+		stop()
+		await.Until(t, "the advice to start the others", func() bool {
+			_, sure := clusterOf(first).Absence().OfLeader.Sure()
+			return sure
+		})
+	})
+}

@@ -249,19 +249,19 @@ var Kinds = []Kind{
 	{
 		Name: MemberAway, Severity: Warning, Breaks: []Promise{Failover},
 		Meaning: "A member is down or unreachable, or the cluster has fewer members than it should have",
-		FindOut: "whether that machine runs, and what keelson status --local says there",
-		Page:    "docs/every-day/members.md#replace-a-machine",
+		FindOut: "whether that machine runs, and what keelson status --local says there. After a restore or a recovery, do not start it on its old data",
+		Page:    "docs/every-day/members.md#if-a-member-is-missing",
 	},
 	{
 		Name: OneDisk, Severity: Warning, OfStore: true, Breaks: []Promise{Failover},
-		Meaning: "One member of a two-member cluster has taken over and runs alone, so new writes are stored on only one disk",
+		Meaning: "One member of a two-member cluster runs alone, so new writes are stored on only one disk",
 		FindOut: "whether the other machine runs, and what keelson status --local says there",
 		Page:    "docs/set-up/two-machines.md",
 	},
 	{
 		Name: NoFailover, Severity: Warning, Breaks: []Promise{Failover},
 		Meaning: "If one member fails, the others may stop serving. In a two-member cluster, the usual cause is that the members have not agreed on their witness. Other causes are unequal limits for requests, and an election timeout of 10 seconds or more on only some members",
-		FindOut: "which setting is right, and give it to all members",
+		FindOut: "whether all members have the same value of that setting, and in a pair whether both see the same witness",
 		Page:    "docs/set-up/two-machines.md#the-witness",
 	},
 	{
@@ -518,7 +518,7 @@ var Kinds = []Kind{
 	},
 	{
 		Name: NewerBackup, Severity: Critical,
-		Meaning: "An empty server's automatic restore would skip newer data that is elsewhere in the backup, such as in a snapshot. Or the cluster has lost quorum, and the backup is newer than every running member. The server or cluster waits for you to decide",
+		Meaning: "An empty server's automatic restore would skip newer data that is elsewhere in the backup, such as in a snapshot. Or a member finds no quorum, and the backup is newer than every member that responds. The server or cluster waits for you to decide",
 		FindOut: "whether you need the newer data of the backup",
 		Page:    "docs/emergencies/data-lost.md#restore",
 	},
@@ -550,7 +550,7 @@ var Kinds = []Kind{
 		Name: WrongVolume, Severity: Critical, Breaks: []Promise{Serves, Restart, Failover},
 		Meaning: "The server's data directory belongs to another member",
 		FindOut: "which volume belongs to this server",
-		Page:    "docs/emergencies/does-not-start.md#the-server-exits",
+		Page:    "docs/every-day/members.md#if-a-server-has-the-wrong-volume",
 	},
 	{
 		Name: WritesLost, Severity: Critical,

@@ -43,23 +43,24 @@ func (p pair) start(s *server) {
 	s.start(append(own, p.flags...)...)
 }
 
-// loseShare returns the hand that brings the share back.
-func (p pair) loseShare(t *testing.T) operator.Hand {
+// loseShare returns the function that brings the share back.
+func (p pair) loseShare(t *testing.T) func() {
 	away := filepath.Join(t.TempDir(), "away")
 	assert.OK(t, os.Rename(p.share, away))
-	return operator.Only(t, filepath.Join(p.share, "witness"), sync.OnceFunc(func() { assert.OK(t, os.Rename(away, p.share)) }))
+	return sync.OnceFunc(func() { assert.OK(t, os.Rename(away, p.share)) })
 }
 
 var _ = bringsAbout(condition.OneDisk, func(t *testing.T) situation {
 	p := wholePair(t)
 	p.second.stop()
-	p.first.awaitPlan(condition.OneDisk, remedy.ActionStart)
-	return p.first.inCluster(0)
+	return situation{server: p.first, byHand: func() { p.start(p.second) }}
 })
 
 // awaitPlan waits until the server has found out enough to begin the plan of a condition with an action.
 func (s *server) awaitPlan(name condition.Name, first remedy.Action) {
-	s.awaitStatus(func(st status) bool { return st.has(name) && st.find(name).Plan[0].Steps[0].Action == first })
+	s.awaitStatus(func(st status) bool {
+		return st.has(name) && len(st.find(name).Plan) > 0 && st.find(name).Plan[0].Steps[0].Action == first
+	})
 }
 
 var _ = bringsAbout(condition.NoFailover, func(t *testing.T) situation {
@@ -67,7 +68,7 @@ var _ = bringsAbout(condition.NoFailover, func(t *testing.T) situation {
 	mistaken := p
 	mistaken.share = t.TempDir()
 	mistaken.start(p.second)
-	return situation{server: p.second, way: 1, choices: map[string]string{"PLACE": filepath.Join(p.share, "witness")}}
+	return situation{server: p.second, byHand: func() { p.start(p.second) }}
 })
 
 var _ = bringsAbout(condition.NoFailover, func(t *testing.T) situation {
@@ -76,12 +77,15 @@ var _ = bringsAbout(condition.NoFailover, func(t *testing.T) situation {
 		s.start("--peers=n0="+p.first.PeerURL+",n1="+p.second.PeerURL, "--election-timeout=5000").ready()
 	}
 	p.second.awaitText(condition.NoFailover, "now runs without one")
-	return situation{server: p.second, choices: map[string]string{"PLACE": filepath.Join(p.share, "witness")}}
+	return situation{server: p.second, byHand: func() {
+		p.start(p.first)
+		p.start(p.second)
+	}}
 })
 
 var _ = bringsAbout(condition.WitnessFailing, func(t *testing.T) situation {
 	p := wholePair(t)
-	return situation{server: p.first, way: 1, hands: operator.Hands{remedy.ActionPutBack: p.loseShare(t)}}
+	return situation{server: p.first, way: 1, hands: operator.Hands{remedy.ActionPutBack: operator.Only(t, filepath.Join(p.share, "witness"), p.loseShare(t))}}
 })
 
 var _ = bringsAbout(condition.AwaitsPartner, func(t *testing.T) situation {
@@ -94,8 +98,8 @@ var _ = bringsAbout(condition.AwaitsPartner, func(t *testing.T) situation {
 	s.hands[remedy.ActionStart] = func(step remedy.Step, machine string) {
 		start(step, machine)
 		// The lost share is a condition of its own, which remains once the member serves again.
-		left := p.first.awaitStatus(func(st status) bool { return !st.has(condition.AwaitsPartner) && st.has(condition.WitnessFailing) })
-		repair(left.find(condition.WitnessFailing).Plan[1].Steps[0], machine)
+		p.first.awaitStatus(func(st status) bool { return !st.has(condition.AwaitsPartner) && st.has(condition.WitnessFailing) })
+		repair()
 	}
 	return s
 })
@@ -104,11 +108,13 @@ var _ = bringsAbout(condition.WitnessUnused, func(t *testing.T) situation {
 	s := newServer(t)
 	alone := "--peers=n0=" + s.PeerURL
 	s.start(alone).ready()
-	return situation{server: s.start(alone+",n1="+newServer(t).PeerURL, "--initial-size=1", "--witness="+t.TempDir())}
+	s.start(alone+",n1="+newServer(t).PeerURL, "--initial-size=1", "--witness="+t.TempDir())
+	return situation{server: s, byHand: func() { s.start(alone) }}
 })
 
 var _ = bringsAbout(condition.NoReplacement, func(t *testing.T) situation {
 	p := wholePair(t)
 	s := p.second
-	return situation{server: s.start("--peers=n1="+s.PeerURL+",n2="+newServer(t).PeerURL, "--witness="+filepath.Join(p.share, "witness"), "--election-timeout=5000")}
+	s.start("--peers=n1="+s.PeerURL+",n2="+newServer(t).PeerURL, "--witness="+filepath.Join(p.share, "witness"), "--election-timeout=5000")
+	return situation{server: s, byHand: func() { p.start(s) }}
 })

@@ -177,14 +177,19 @@ var _ = bringsAbout(condition.WrongVolume,
 	func(t *testing.T) situation {
 		s, own := wrongVolume(t)
 		mistaken := s.parked(0, "before")
-		mistaken.hands[remedy.ActionMount] = operator.Only(t, s.DataDir, func() {
-			assert.OK(t, os.RemoveAll(s.DataDir))
-			assert.OK(t, os.Rename(own, s.DataDir))
-		})
+		mistaken.byHand = func() {
+			s.goBack(own)
+			s.startAgain()
+		}
 		return mistaken
 	},
 	func(t *testing.T) situation {
 		s, _ := wrongVolume(t)
-		return s.parked(1, "before")
+		copied := s.parked(0, "before")
+		copied.byHand = func() {
+			s.loseDisk()
+			s.startAgain()
+		}
+		return copied
 	},
 )

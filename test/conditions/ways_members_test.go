@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -212,8 +213,11 @@ var _ = followed(map[string]func(*testing.T){
 		all[2].goBack(all[1].goBack(all[2].copyData()))
 		all[1].startAgain()
 		all[2].startAgain()
-		mount := func(_ remedy.Step, machine string) { all[0].named(machine)[0].goBack(own[machine]) }
-		all[0].operate().with(remedy.ActionMount, mount).takes(condition.NoLeader, "own volume at the data directory on n1 and n2")
+		all[0].awaitText(condition.NoLeader, "n1 has the volume of n2; n2 has the volume of n1")
+		for _, s := range all[1:] {
+			s.goBack(own[s.Name])
+			s.startAgain()
+		}
 		all[0].isWellWith("before")
 	},
 
@@ -221,7 +225,7 @@ var _ = followed(map[string]func(*testing.T){
 		p := partnerIsGone(t)
 		p.second.loseDisk()
 		p.second.startAgain()
-		p.first.operate().takes(condition.AwaitsPartner, "gone for good")
+		p.first.operate().takes(condition.AwaitsPartner, "lost for good")
 		p.first.isWellWith("before")
 	},
 	"the partner's data is gone, but the backup has it": func(t *testing.T) {
@@ -232,28 +236,34 @@ var _ = followed(map[string]func(*testing.T){
 		p.second.loseDisk()
 		p.second.startAgain()
 		p.first.startAgain().awaitStatus(func(st status) bool { return st.has(condition.NewerBackup) })
-		restore := operator.Only(t, string(condition.NewerBackup), func() { p.first.operate().takes(condition.NewerBackup, "") })
-		p.first.operate().with(remedy.ActionFollow, restore).takes(condition.AwaitsPartner, "gone for good, first follow")
+		p.first.operate().takes(condition.AwaitsPartner, "keelson restore")
 		p.first.isWellWith("before", "alone")
 	},
 	"the partner's data still exists": func(t *testing.T) {
 		p := partnerIsGone(t)
 		newest := p.second.goBack(t.TempDir())
 		p.second.startAgain()
-		putBack := func(_ remedy.Step, machine string) { p.first.named(machine)[0].goBack(newest) }
-		p.first.operate().with(remedy.ActionPutBack, putBack).takes(condition.AwaitsPartner, "the newest data of n1 still exists")
+		// A disk that is not mounted looks like this, so the screen must not advise a recovery.
+		st := p.first.awaitStatus(func(st status) bool {
+			return st.has(condition.AwaitsPartner) && strings.Contains(st.find(condition.AwaitsPartner).Plan.String(), "member recover")
+		})
+		for _, name := range []condition.Name{condition.AwaitsPartner, condition.NoLeader} {
+			if way, sure := st.find(name).Plan.Sure(); sure && way.Loses != "" {
+				t.Errorf("%s advises a loss: %v", name, remedy.Plan{way})
+			}
+		}
+		p.second.goBack(newest)
+		p.second.startAgain()
 		p.first.isWellWith("before", "alone")
 	},
 	"the witness of a waiting member is repaired": func(t *testing.T) {
 		p := wholePair(t)
 		repair := p.loseShare(t)
 		p.second.Kill()
-		mend := operator.Only(t, string(condition.WitnessFailing), func() {
-			situation{server: p.first, way: 1, hands: operator.Hands{remedy.ActionPutBack: repair}}.follow(condition.WitnessFailing)
-		})
-		p.first.operate().with(remedy.ActionFollow, mend).takes(condition.AwaitsPartner, "the witness can be repaired")
+		p.first.awaitText(condition.AwaitsPartner, "it cannot use the witness")
+		repair()
 		p.first.put("alone", 1)
-		p.first.operate().takes(condition.OneDisk, "Start the server on n1")
+		p.first.operate().takes(condition.MemberAway, "Start the server on n1")
 		p.first.isWellWith("before", "alone")
 	},
 

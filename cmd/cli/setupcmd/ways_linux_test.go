@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -316,6 +317,31 @@ func TestWaysThatRestoreAService(t *testing.T) {
 			s.take("b", condition.Corrupt, "a backup from before the damage", "MOMENT", fmt.Sprint(moment))
 			s.isWellWith("first", "a b")
 		},
+	})
+}
+
+// Servers that start on their old data undo a restore, unless they reach the restored member. It does not answer while it starts.
+func TestStatusWhileARestoredMemberStarts(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	bubble.Test(t, func(t *testing.T) {
+		s := restoredAlone(t)
+		a := s.named("a")
+		s.systemctl("stop", "a")
+		started := make(chan error, 1)
+		go func() {
+			_, err := a.systemd.Systemctl(t.Context(), "start")
+			started <- err
+		}()
+		await.Until(t, "the advice to rejoin", func() bool {
+			time.Sleep(100 * time.Millisecond)
+			screen := a.run("status", "--local").stdout
+			if regexp.MustCompile(`(?i)start the server on (a, )?b`).MatchString(screen) {
+				t.Fatalf("the advice would undo the restore:\n%s", screen)
+			}
+			return strings.Contains(screen, "--rejoin")
+		})
+		assert.OK(t, <-started)
 	})
 }
 
