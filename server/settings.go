@@ -11,6 +11,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
@@ -39,7 +40,11 @@ func witnessOf(o *config.Options) (*witness.Place, error) {
 	if err != nil || !d.IsSet() {
 		return nil, err
 	}
-	return witness.Open(d)
+	place, err := witness.Open(d)
+	if err == nil {
+		place.RememberMountIn(o.MountNote(datadir.WitnessMount))
+	}
+	return place, err
 }
 
 // setRaftDefaults sets each Raft snapshot option that is 0 to its default value, and logs the change, as etcd does.

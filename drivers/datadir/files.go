@@ -64,6 +64,10 @@ var (
 	Suspects   = file(inMember, "suspects", kept)     // the positions of damaged entries
 	etcdGuard  = file(inMember, "snap", kept)         // see Guard
 
+	// These have the mount points of the backup's and the witness's directory. A server with --pki-dir keeps them there instead.
+	BackupMount  = file(inMember, "backup-mount-v1", kept)
+	WitnessMount = file(inMember, "witness-mount-v1", kept)
+
 	// KineRecord says what the store has last written into kine's file. Release 0.5 has the other two files instead.
 	KineRecord = file(inMember, "kine-record-v1", kept)
 	KineNote   = file(inMember, "kine-note-v1", kept)

@@ -245,7 +245,7 @@ func (l *Log) examineRowSecurity(ctx context.Context, c *pgconn.PgConn) error {
 	}
 	hidden := pgclient.Fault{
 		Kind: pgclient.RowSecurity, Text: "row-level security can hide rows of the store from the role " + pgclient.Quote(row[1]),
-		Statement: row[0], Role: pgclient.Quote(row[1]),
+		Statement: row[0],
 	}
 	return fmt.Errorf("%w: %w: %s", drivers.ErrReadOnly, hidden, row[0])
 }

@@ -26,11 +26,12 @@ type Directory struct {
 	path    string
 	puts    bool // true if the Directory is for writing; a missing directory is then created
 	objects *dirObjects
+	mount   *mountGuard
 	owner   *int // see GiveFilesTo
 }
 
 func newDir(path string) *Directory {
-	return &Directory{path: path, objects: &dirObjects{running: make(calls, maxCalls)}}
+	return &Directory{path: path, objects: &dirObjects{running: make(calls, maxCalls)}, mount: new(mountGuard)}
 }
 
 // NewReadDir returns a Directory for reading existing backups.
@@ -49,8 +50,15 @@ const (
 // The directory is created and checked later, by List and Put.
 func NewWriteDir(path string) *Directory {
 	d := newDir(path)
-	d.puts = true
+	d.puts, d.mount.strict = true, true
 	return d
+}
+
+// ReadOnly returns a Directory like d whose listings write nothing there.
+func (d *Directory) ReadOnly() *Directory {
+	reader := d.Beside(d.objects.stores...)
+	reader.puts = false
+	return reader
 }
 
 // GiveFilesTo makes a user the owner of each new file. A server could not read a backup that root has added to its directory.
@@ -72,10 +80,10 @@ func OpenDir(path string) (*Directory, error) {
 	return d, d.ready()
 }
 
-// ready creates the directory and checks that it is writable. Both steps are skipped if d was made by NewReadDir.
+// ready checks the mount. If d is for writing, it also creates the directory and checks that it is writable.
 func (d *Directory) ready() error {
-	if !d.puts {
-		return nil
+	if err := d.CheckMount(); err != nil || !d.puts {
+		return err
 	}
 	if err := disk.MkdirSynced(d.path); err != nil {
 		return fmt.Errorf("backup: the directory does not exist and cannot be created: %w", err)
@@ -230,13 +238,17 @@ func (d *Directory) readDir(path string) ([]os.DirEntry, error) {
 	return entries, d.unlessUnmounted(err)
 }
 
-// unlessUnmounted returns err, but not fs.ErrNotExist while the directory's parent is missing. That error would say that a backup is gone,
-// although only its disk may be.
+// unlessUnmounted returns err, but not fs.ErrNotExist while the directory's mount or parent is missing. That error would say that a backup
+// is gone, although only its disk may be.
 func (d *Directory) unlessUnmounted(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		if _, err := os.Stat(filepath.Dir(filepath.Clean(d.path))); err != nil {
-			return fmt.Errorf("the directory's parent is missing: mount or create it: %v", err)
-		}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := d.CheckMount(); err != nil {
+		return err
+	}
+	if _, err := accessOf(filepath.Dir(filepath.Clean(d.path))); err != nil {
+		return err
 	}
 	return err
 }
@@ -322,7 +334,7 @@ const (
 // file system as d, PutObject fails with ErrNoRoom rather than leave less than 256 MiB free.
 func (d *Directory) Beside(stores ...string) *Directory {
 	beside := newDir(d.path)
-	beside.puts, beside.objects.stores = d.puts, stores
+	beside.puts, beside.mount, beside.objects.stores = d.puts, d.mount, stores
 	return beside
 }
 
@@ -360,6 +372,9 @@ func (d *Directory) PutObject(ctx context.Context, name string, data []byte) err
 
 func (d *Directory) put(ctx context.Context, name string, data []byte, p *Watchdog) error {
 	if !hasEntries(d.file(path.Dir(name))) {
+		if err := d.CheckMount(); err != nil {
+			return err
+		}
 		if err := disk.MkdirSynced(d.path); err != nil {
 			return fmt.Errorf("the directory does not exist and cannot be created: %w", err)
 		}
@@ -485,6 +500,9 @@ func (d *Directory) ReadObject(ctx context.Context, name string, offset, length 
 // left more than an hour ago.
 func (d *Directory) ScanObjects(ctx context.Context, prefix string, begin func() Visitor) error {
 	found, err := guarded(ctx, d.objects.running, func(ctx context.Context, p *Watchdog) (listing, error) {
+		if err := d.CheckMount(); err != nil {
+			return nil, err
+		}
 		if _, err := os.Lstat(filepath.Clean(d.path)); errors.Is(err, fs.ErrNotExist) {
 			return nil, ignoreMissing(d.unlessUnmounted(err))
 		}
@@ -559,7 +577,7 @@ func (w walk) unlessRemoved(name string, err error) error {
 		return err
 	}
 	if to, err := os.Readlink(w.file(name)); err == nil {
-		return fmt.Errorf("%s is a link to %s, which is missing: mount or create it", w.file(name), to)
+		return fmt.Errorf("%s is a link to %s, which is missing", w.file(name), to)
 	}
 	if name == "." {
 		return errors.New("the directory was removed during the listing")

@@ -34,8 +34,8 @@ const (
 
 // MakeShared creates the directory if it is missing, with the group and the permissions of its parent. The parent must exist.
 func (d *Directory) MakeShared() error {
-	if _, err := accessOf(d.path); err == nil {
-		return nil
+	if _, err := d.access(); err == nil || errors.As(err, new(*NotMountedError)) {
+		return err
 	}
 	parent, err := accessOf(filepath.Dir(filepath.Clean(d.path)))
 	if err != nil {
@@ -62,7 +62,7 @@ func (d *Directory) create(ctx context.Context, name string, data []byte) error 
 	if err != nil {
 		return err
 	}
-	root, err := accessOf(d.path)
+	root, err := d.access()
 	if err != nil {
 		return err
 	}
@@ -174,7 +174,7 @@ func (d *Directory) readCreated(name string, limit int64) ([]byte, error) {
 		info, err = os.Stat(file)
 	}
 	if err != nil {
-		if _, err := accessOf(d.path); err != nil {
+		if _, err := d.access(); err != nil {
 			return nil, err
 		}
 		return nil, err
@@ -204,7 +204,7 @@ func (d *Directory) listCreated(folder string, wanted func(string) bool) (names 
 	}
 	subfolders, err := os.ReadDir(folder)
 	if errors.Is(err, fs.ErrNotExist) {
-		_, err = accessOf(d.path)
+		_, err = d.access()
 	}
 	for _, sub := range subfolders {
 		if !wanted(sub.Name()) {
@@ -264,11 +264,17 @@ type access struct {
 // missingError is the path of a directory that must exist.
 type missingError string
 
-func (e missingError) Error() string {
-	return "the directory " + string(e) + " is missing: see whether its share is mounted, and create it only there"
-}
+func (e missingError) Error() string { return "the directory " + string(e) + " is missing" }
 
 func (missingError) Unwrap() error { return ErrNoDirectory }
+
+// access is accessOf for d itself, unless its share is not mounted.
+func (d *Directory) access() (access, error) {
+	if err := d.CheckMount(); err != nil {
+		return access{}, err
+	}
+	return accessOf(d.path)
+}
 
 // accessOf examines a directory that must exist. Its error is never fs.ErrNotExist.
 func accessOf(dir string) (access, error) {

@@ -78,7 +78,7 @@ func TestDirThatIsNoPlace(t *testing.T) {
 		os.Mkdir(root+"/b", 0o700), os.Symlink(root+"/unmounted", root+"/b/c"),
 	))
 	for name, says := range map[string]string{
-		"unmounted/place": "parent is missing", "link/place": "parent is missing", "link": "is a link", "link/": "is a link", "b": "is a link",
+		"unmounted/place": "unmounted is missing", "link/place": "link is missing", "link": "is a link", "link/": "is a link", "b": "is a link",
 		"file": "not a directory", "file/place": "not a directory", "a": "not a directory",
 	} {
 		d := NewWriteDir(root + "/" + name)

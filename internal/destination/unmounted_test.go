@@ -17,7 +17,7 @@ func TestUnmountedShareHasLostNoBackup(t *testing.T) {
 	_, openErr := d.Open(t.Context(), "name")
 	_, readErr := d.ReadObject(t.Context(), "a/name", 0, 1)
 	for _, err := range []error{listErr, openErr, readErr, ListObjects(t.Context(), d, "", nil), d.Remove(t.Context(), "name"), d.RemoveObject(t.Context(), "a/name")} {
-		assert.Fails(t, err, "mount or create it")
+		assert.Fails(t, err, "share is missing")
 		assert.Equal(t, errors.Is(err, fs.ErrNotExist), false)
 	}
 }

@@ -2,6 +2,7 @@ package destination
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -198,8 +199,8 @@ func checkRange(name string, offset, length int64) error {
 
 // objectError adds the operation and the object's location to err, unless err is nil.
 func objectError(op string, in fmt.Stringer, name string, err error) error {
-	if err == nil {
-		return nil
+	if err == nil || errors.As(err, new(*NotMountedError)) { // that error has nothing to do with the object
+		return err
 	}
 	return fmt.Errorf("%s %s%s: %w", op, in, name, err)
 }

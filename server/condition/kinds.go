@@ -284,21 +284,21 @@ var Kinds = []Kind{
 	},
 	{
 		Name: BackupUnmounted, Severity: Warning, Breaks: []Promise{Restore},
-		Meaning: "The disk or share of the backup directory is not mounted, so backups fail or go to the disk below the mount point",
+		Meaning: "The disk or share of the backup directory is not mounted, so the server makes no backup until it is back",
 		FindOut: "which disk or share belongs there, and mount it",
-		Page:    "docs/every-day/backups.md#turn-on-the-continuous-backup",
+		Page:    "docs/every-day/backups.md#if-the-disk-or-share-is-not-mounted",
 	},
 	{
 		Name: BackupFailing, Severity: Warning, OfStore: true, Breaks: []Promise{Restore}, InTop: "old_backup",
 		Meaning: "The last backup attempt failed, the backup cannot be marked as in use, a server could not continue the backup after a failover, or the backup has [revocations that this cluster did not make](../every-day/certificates.md#after-a-rollback-or-a-restore)",
 		FindOut: "whether the backup's disk or share is mounted, or its bucket responds. Do not create it anew",
-		Page:    "docs/every-day/backups.md#turn-on-the-continuous-backup",
+		Page:    "docs/every-day/backups.md#if-the-backup-fails",
 	},
 	{
 		Name: BackupLate, Severity: Critical, OfStore: true, Breaks: []Promise{Restore}, InTop: "old_backup",
 		Meaning: "The newest backup is older than twice the backup interval plus ten minutes",
 		FindOut: "whether the backup's destination responds",
-		Page:    "docs/every-day/backups.md#turn-on-the-continuous-backup",
+		Page:    "docs/every-day/backups.md#if-the-backup-fails",
 	},
 	{
 		Name: NoBackup, Severity: Advice, OfStore: true,
@@ -435,8 +435,8 @@ var Kinds = []Kind{
 	{
 		Name: BackupLost, Severity: Critical, OfStore: true, Breaks: []Promise{Restore},
 		Meaning: "Backup files were deleted or corrupted, so some points in time can no longer be restored",
-		FindOut: "whether those files were deleted, or only moved",
-		Page:    "docs/every-day/backups.md#check-that-it-can-be-restored",
+		FindOut: "whether the right disk or share is mounted, and whether those files were deleted or only moved",
+		Page:    "docs/every-day/backups.md#if-files-are-lost",
 	},
 	{
 		Name: BackupRival, Severity: Critical, Breaks: []Promise{Restore},

@@ -28,6 +28,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/server/settings"
 )
@@ -287,6 +288,18 @@ const DatastoreMemory = "memory:"
 
 // HasFiles reports whether the store is in this server's data directory.
 func (o *Options) HasFiles() bool { return o.Datastore == "" }
+
+// MountNote returns the path of datadir.BackupMount or datadir.WitnessMount, or "" if the server has no directory of its own.
+// The directory of --pki-dir comes first, because it outlasts the data.
+func (o *Options) MountNote(note datadir.File) string {
+	switch path := note.In(o.DataDir); {
+	case o.PKIDir != "":
+		return filepath.Join(o.PKIDir, filepath.Base(path))
+	case o.HasFiles():
+		return path
+	}
+	return ""
+}
 
 // UsesDatabase reports whether the store is in Postgres.
 func (o *Options) UsesDatabase() bool { return !o.HasFiles() && !o.InMemory() }

@@ -74,11 +74,16 @@ func TestDatabase(t *testing.T) {
 				}
 				return nil
 			})
+			if c.putBack != "" { // the tables may as well have been dropped
+				assert.Equal(t, len(plan), 0)
+				admin(t, c.in, c.putBack)
+				await.Success(t, "the cure", obstacle)
+				return
+			}
 			operator.Follow(t, "storage_failing", plan[0], operator.Hands{
 				remedy.ActionExecute:     func(s remedy.Step, _ string) { admin(t, c.in, s.Target) },
 				remedy.ActionSetDatabase: func(s remedy.Step, _ string) { assert.OK(t, db.Set(t.Context(), s.Target, s.Value)) },
 				remedy.ActionCorrect:     func(s remedy.Step, _ string) { assert.OK(t, os.WriteFile(s.Target, []byte("new"), 0o600)) },
-				remedy.ActionPutBack:     func(remedy.Step, string) { admin(t, c.in, c.putBack) },
 			})
 			await.Success(t, "the cure", obstacle)
 		})
@@ -109,7 +114,7 @@ func TestStandbyBesideARefusal(t *testing.T) {
 	full := pg.RunRefuser(t, db, "53300", "nein")
 	url := strings.Replace(standby.URL("postgres"), standby.Address(), full.Address()+","+standby.Address(), 1)
 	_, plan := diagnose.Database(postgres.Probe(t.Context(), postgres.Options{URL: url}), diagnose.Client{})
-	if text := plan.String(); !strings.Contains(text, "max_connections") || strings.Contains(text, "pg_promote") {
+	if text := plan.String(); !strings.Contains(text, "pg_stat_activity") || strings.Contains(text, "pg_promote") {
 		t.Errorf("got %v", plan)
 	}
 }
@@ -119,7 +124,7 @@ func TestRefusals(t *testing.T) {
 	slow.Test(t)
 	db := pg.Run(t, pg.Options{})
 	for code, want := range map[string]string{
-		"53300": "max_connections", "28000": "pg_hba.conf", "57P03": "Wait until", "53100": "pg_wal", "3D000": `CREATE DATABASE "d" OWNER "postgres"`,
+		"53300": "pg_stat_activity", "28000": "pg_hba.conf", "53100": "pg_wal", "3D000": `CREATE DATABASE "d" OWNER "postgres"`,
 		"57014": "statement_timeout = 0", "57P05": "idle_session_timeout = 0",
 	} {
 		err := postgres.Probe(t.Context(), postgres.Options{URL: pg.RunRefuser(t, db, code, "nein").URL("d")})
@@ -141,7 +146,7 @@ func TestUnclassifiedResponse(t *testing.T) {
 		strings.Replace(db.URL("d"), "sslmode=disable", "sslmode=verify-full", 1):        "tls",
 	} {
 		cause, plan := diagnose.Database(postgres.Probe(t.Context(), postgres.Options{URL: url}), diagnose.Client{})
-		if !strings.Contains(cause, want) || plan[0].Steps[0].Action != remedy.ActionTell {
+		if !strings.Contains(cause, want) || len(plan) > 0 {
 			t.Errorf("got %q and %v, want %q", cause, plan, want)
 		}
 	}
@@ -160,20 +165,23 @@ func TestNewCAOfTheDatabase(t *testing.T) {
 	probe := func(ctx context.Context) error { return postgres.Probe(ctx, postgres.Options{URL: url}) }
 	assert.OK(t, probe(t.Context()))
 
-	renewed, err := db.RenewTLS(t.Context())
+	_, err := db.RenewTLS(t.Context())
 	assert.OK(t, err)
-	var plan remedy.Plan
 	await.Success(t, "the cause", func(ctx context.Context) error {
-		var cause string
-		if cause, plan = diagnose.Database(probe(ctx), diagnose.Client{}); !strings.Contains(cause, "unknown authority") {
+		if cause, _ := diagnose.Database(probe(ctx), diagnose.Client{}); !strings.Contains(cause, "unknown authority") {
 			return fmt.Errorf("got %q", cause)
 		}
 		return nil
 	})
-	operator.Follow(t, "no_leader", plan[0], operator.Hands{
-		remedy.ActionCorrect: func(remedy.Step, string) { trust(renewed) },
-		remedy.ActionRestart: func(remedy.Step, string) { assert.OK(t, probe(t.Context())) },
-	})
+}
+
+// After a failover, a start of the old primary would make a second one.
+func TestDatabaseThatIsDownGetsALook(t *testing.T) {
+	down := ports.Address(t)
+	cause, plan := diagnose.Database(postgres.Probe(t.Context(), postgres.Options{URL: "postgres://r@" + down + "/d"}), diagnose.Client{})
+	assert.Equal(t, cause, down+" refuses the connection")
+	assert.Equal(t, len(plan.Steps()), 1)
+	assert.Equal(t, plan.Steps()[0].Words[0], "pg_isready")
 }
 
 // A database that stops ends its sessions with these codes. It may then need a start, so they must not count as a response.

@@ -3,11 +3,8 @@ package diagnose
 import (
 	"context"
 	"fmt"
-	"io/fs"
 	"net"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -15,9 +12,7 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/keelson-io/keelson/internal/destination"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
-	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 func TestPlace(t *testing.T) {
@@ -29,69 +24,38 @@ func TestPlace(t *testing.T) {
 		want  string
 	}{
 		{dir, syscall.EDQUOT, "Delete other files"},
-		{dir, syscall.EROFS, "it is read-only now"},
-		{dir, syscall.ESTALE, "lost its file server"},
-		{dir, syscall.EIO, "Repair the disk"},
-		{dir, context.DeadlineExceeded, "start the file server"},
-		{dir, fs.ErrNotExist, "writable again"}, // only a file is missing
-		{dir + "/gone", destination.ErrNoDirectory, "is not mounted"},
+		{dir, syscall.EROFS, "findmnt --target " + dir},
+		{dir, syscall.ESTALE, "Mount the file system"},
+		{dir, syscall.EIO, ""},
+		{dir, context.DeadlineExceeded, ""},
+		{dir, nil, ""},
+		{dir, &destination.NotMountedError{Point: "/nas", InFstab: true}, ": mount /nas"},
+		{dir, &destination.NotMountedError{Point: "/nas"}, "Mount the disk or share at /nas"},
+		{dir + "/gone", destination.ErrNoDirectory, "namei -l " + dir + "/gone"},
 		{bucket, destination.ErrNoCredentials, "credentials"},
 		{bucket, minio.ErrorResponse{StatusCode: 403, Code: "SignatureDoesNotMatch"}, "credentials"},
-		{bucket, minio.ErrorResponse{StatusCode: 403, Code: "RequestTimeTooSkewed"}, "Set the clock"},
 		{bucket, minio.ErrorResponse{StatusCode: 403, Code: "AccessDenied"}, "policy"},
-		{bucket, minio.ErrorResponse{StatusCode: 404, Code: "NoSuchBucket"}, "Create the bucket"},
+		{bucket, minio.ErrorResponse{StatusCode: 404, Code: "NoSuchBucket"}, ""},
 		{bucket, minio.ErrorResponse{StatusCode: 507}, "Delete other files"},
-		{bucket, &net.DNSError{Name: "s3.example"}, "DNS resolve s3.example"},
-		{bucket, syscall.ECONNREFUSED, "Start the S3 server"},
+		{bucket, &net.DNSError{Name: "s3.example"}, "getent hosts s3.example"},
+		{bucket, syscall.ECONNREFUSED, ""},
 	} {
-		if got := Place(c.place, fmt.Errorf("write: %w", c.err)).String(); !strings.Contains(strings.ToLower(got), strings.ToLower(c.want)) {
+		if got := Place(c.place, fmt.Errorf("write: %w", c.err)).String(); !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%v: got %s", c.err, got)
 		}
 	}
 }
 
-func TestFileInTheWay(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "share")
-	assert.OK(t, os.WriteFile(file, nil, 0o600))
-	place := filepath.Join(file, "place")
-	write := func() error { return os.WriteFile(filepath.Join(place, "x"), nil, 0o600) }
-	operator.Follow(t, "backup_failing", Place(place, write())[0], operator.Hands{
-		remedy.ActionMoveAway: func(s remedy.Step, _ string) { assert.OK(t, os.Rename(s.Target, s.Target+".away")) },
-		remedy.ActionCreate:   func(s remedy.Step, _ string) { assert.OK(t, os.MkdirAll(s.Target, 0o700)) },
-	})
-	assert.OK(t, write())
-}
-
-// The owner of the directory is the test's user, or 4242 if that is root. The server has another ID.
-func TestOtherUserID(t *testing.T) {
-	dir, owner := t.TempDir(), os.Geteuid()
-	if owner == 0 {
-		owner = 4242
-		assert.OK(t, os.Chown(dir, owner, -1))
-	}
-	err := &fs.PathError{Op: "open", Path: dir + "/continuous/x", Err: syscall.EACCES}
-	keys, tools := t.TempDir(), t.TempDir()
-	step := refused(dir, err, owner+1).At(remedy.Site{Name: "b", Service: "keelson", User: "keelson", Dirs: []string{keys}})[0].Steps[1]
-	id := step.Value
-	if id != fmt.Sprint(owner) && id != "ID" {
-		t.Errorf("got %v", step)
-	}
-	// chown fails for a part of its paths on a spare, which has no data directory, and on a share that root may not read.
-	// The user must have the ID of its files afterwards, or the server would not start.
-	for failing, want := range map[string]string{
-		"chown":   fmt.Sprintf("usermod --uid %s keelson\nchown -R --from=77 %[1]s %s %s\n", id, keys, dir),
-		"usermod": fmt.Sprintf("usermod --uid %s keelson\n", id),
-	} {
-		for name, script := range map[string]string{"id": "echo 77", "chown": `echo chown "$@"`, "usermod": `echo usermod "$@"`} {
-			assert.OK(t, os.WriteFile(filepath.Join(tools, name), fmt.Appendf(nil, "#!/bin/sh\n%s\n[ %s != %s ]", script, name, failing), 0o755))
-		}
-		cmd := exec.Command(step.Words[0], step.Words[1:]...)
-		cmd.Env = []string{"PATH=" + tools}
-		if out, _ := cmd.Output(); string(out) != want {
-			t.Errorf("%s fails: got %q", failing, out)
-		}
-	}
-	if own := refused(dir, err, owner); len(own) != 1 || own[0].Steps[0].Action != remedy.ActionPermit {
-		t.Errorf("for its own files the server gets %v", own)
+// A bare mount point belongs to root. If the server got it, the backup would begin again on the local disk.
+func TestOnlyABackupGetsANewOwner(t *testing.T) {
+	dir := t.TempDir()
+	command := func(dir string) string { return Place(dir, syscall.EACCES).Steps()[0].Words.String() }
+	assert.Equal(t, command(dir), "namei -l "+dir)
+	assert.Equal(t, command(dir+"/keelson"), "namei -l "+dir+"/keelson")
+	assert.OK(t, os.Mkdir(dir+"/photos", 0o700))
+	assert.Equal(t, command(dir), "namei -l "+dir)
+	assert.OK(t, os.Mkdir(dir+"/continuous", 0o700))
+	if got := command(dir); !strings.Contains(got, "chown -R") {
+		t.Errorf("got %s", got)
 	}
 }

@@ -5,8 +5,10 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
+	"strconv"
 	"syscall"
+
+	"github.com/keelson-io/keelson/internal/base/owner"
 )
 
 // This file has the steps that correct owners and modes. They look at the file system, so the process that was refused must make them.
@@ -25,31 +27,59 @@ const (
 	ToExecute Access = "read and execute"
 )
 
-// PermitFile returns the step for one file, which the server may not own.
-func PermitFile(access Access, path string) Step { return permit(path, path, string(access)+" "+path) }
+// modes has the letters of chmod.
+var modes = map[Access]string{ToRead: "r", ToWrite: "rw", ToExecute: "rx"}
 
-// Permit returns the step for a directory that is the server's own. err is the refusal, and may be nil. The step covers all files in
-// the directory, because a wrong owner is seldom that of one file.
-func Permit(dir string, err error) Step {
-	dir = filepath.Clean(dir)
-	refused := dir
-	if failed, ok := errors.AsType[*fs.PathError](err); ok {
-		if path, _ := filepath.Abs(failed.Path); strings.HasPrefix(path, dir+"/") {
-			refused = path
-		}
+// Inspect returns a step that shows the owner and the mode of each directory on the way to a path, and which part is missing.
+func Inspect(path string) Step {
+	return Run("see what exists of "+path+", and who may use it", "namei", "-l", path)
+}
+
+// PermitFile returns the step for one file, which the server may not own.
+func PermitFile(access Access, path string) Step {
+	step := Step{Action: ActionPermit, Target: path, Value: string(access) + " " + path}
+	info, err := os.Stat(path)
+	if err != nil {
+		return inspectAbove(path)
 	}
-	step := permit(dir, refused, string(ToWrite)+" "+dir+" and everything in it")
-	if _, err := os.Lstat(dir); errors.Is(err, fs.ErrNotExist) {
-		step.Value = "create " + dir
+	stat, mode := info.Sys().(*syscall.Stat_t), modes[access]
+	switch {
+	case access == ToExecute:
+		step.Words = Words{"chmod", "a+" + mode, path}
+	case int(stat.Uid) == os.Geteuid():
+		step.Words = Words{"chmod", "u+" + mode, path}
+	case stat.Gid == 0, int(stat.Gid) == os.Getegid():
+		step.Words = both(Words{"chgrp", strconv.Itoa(os.Getegid()), path}, Words{"chmod", "g+" + mode, path})
+	default: // another group would lose the file
+		return Inspect(path)
 	}
 	return step
 }
 
-func permit(path, refused, need string) Step {
-	if dir := closedAbove(refused); dir != "" && dir != path {
-		return Step{Action: ActionPermit, Target: dir, Value: "enter " + dir + ", and " + need}
+// Permit returns the step for a directory that is the server's own. err is the refusal, and may be nil. The step covers all files in
+// the directory, because a wrong owner is seldom that of one file. It creates no directory: its disk may not be mounted.
+func Permit(dir string, err error) Step {
+	dir = filepath.Clean(dir)
+	if _, unreached := os.Stat(dir); unreached != nil || errors.Is(err, syscall.EPERM) { // a mode gives EACCES
+		return inspectAbove(dir)
 	}
-	return Step{Action: ActionPermit, Target: path, Value: need}
+	inside := dir + "/" // chown would not follow a link
+	return Step{
+		Action: ActionPermit, Target: dir, Value: string(ToWrite) + " " + dir + " and everything in it",
+		Words: both(Words{"chown", "-R", owner.Name(uint32(os.Geteuid())), inside}, Words{"chmod", "-R", "u+rwX", inside}),
+	}
+}
+
+func both(first, second Words) Words {
+	return Words{"sh", "-c", first.String() + " && " + second.String()}
+}
+
+// inspectAbove is for a path that this process cannot reach. The directories above it are not the server's, so no step opens them.
+func inspectAbove(path string) Step {
+	if dir := closedAbove(path); dir != "" {
+		return Inspect(path).Noting("The server's user may not enter " + dir)
+	}
+	return Inspect(path)
 }
 
 // closedAbove returns the topmost directory on the way to a path that this process cannot enter, or "".

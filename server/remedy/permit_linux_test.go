@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -33,20 +34,28 @@ func TestPermitNamesTheObstacle(t *testing.T) {
 	if _, err := os.Stat(top); err != nil {
 		t.Fatal(err)
 	}
-	const all = " and everything in it"
-	for _, c := range []struct {
-		step          Step
-		target, value string
-	}{
-		{Permit(inner, nil), closed, "enter " + closed + ", and read and write " + inner + all},
-		{Permit(link, nil), closed, "enter " + closed + ", and read and write " + link + all},
-		{Permit(top, &fs.PathError{Path: inner}), closed, "enter " + closed + ", and read and write " + top + all},
-		{Permit(closed, &fs.PathError{Path: inner}), closed, "read and write " + closed + all},
-		{Permit(top+"/new", nil), top + "/new", "create " + top + "/new"},
-		{PermitFile(ToRead, inner), closed, "enter " + closed + ", and read " + inner},
+	for path, step := range map[string]Step{inner: Permit(inner, nil), link: Permit(link, nil), inner + "/key": PermitFile(ToRead, inner+"/key")} {
+		if step.Words.String() != "namei -l "+path || !strings.HasSuffix(step.Note, "enter "+closed) {
+			t.Errorf("%s: got %+v", path, step)
+		}
+	}
+	if step := Permit(top+"/new", nil); step.Words[0] != "namei" {
+		t.Errorf("a missing directory gets %+v", step)
+	}
+}
+
+func TestPermitCanBePasted(t *testing.T) {
+	dir, link := t.TempDir(), filepath.Join(t.TempDir(), "a link")
+	file := filepath.Join(dir, "file")
+	if err := errors.Join(os.WriteFile(file, nil, 0), os.Symlink(dir, link)); err != nil {
+		t.Fatal(err)
+	}
+	for want, step := range map[fs.FileMode]Step{
+		0o600: Permit(link, nil), 0o400: PermitFile(ToRead, file), 0o555: PermitFile(ToExecute, file),
 	} {
-		if c.step.Target != c.target || c.step.Value != c.value {
-			t.Errorf("got %+v, want the target %s and the value %q", c.step, c.target, c.value)
+		err := errors.Join(os.Chmod(file, 0), exec.Command("sh", "-c", step.Words.String()).Run())
+		if info, _ := os.Stat(file); err != nil || info.Mode() != want {
+			t.Errorf("%s: got the mode %v and %v", step.Words, info.Mode(), err)
 		}
 	}
 }

@@ -80,20 +80,12 @@ var _ = bringsAbout(condition.NoBackup, func(t *testing.T) situation {
 	return situation{server: serve(t), choices: map[string]string{"DESTINATION": t.TempDir()}}
 })
 
-// unblock is the hand for a destination that a file has replaced.
-func unblock(t *testing.T) operator.Hands {
-	return operator.Hands{
-		remedy.ActionMoveAway: func(step remedy.Step, _ string) { assert.OK(t, os.Rename(step.Target, step.Target+".away")) },
-		remedy.ActionCreate:   func(step remedy.Step, _ string) { assert.OK(t, os.MkdirAll(step.Target, 0o700)) },
-	}
-}
-
 var _ = bringsAbout(condition.BackupFailing, func(t *testing.T) situation {
 	place := filepath.Join(t.TempDir(), "place")
 	assert.OK(t, os.WriteFile(place, nil, 0o600))
 	s := serveLater(t, continuous(place)...)
 	s.put("k", 1)
-	return situation{server: s, hands: unblock(t)}
+	return situation{server: s, byHand: func() { assert.OK(t, os.Remove(place)) }}
 })
 
 var _ = bringsAbout(condition.BackupLate, func(t *testing.T) situation {
@@ -101,7 +93,7 @@ var _ = bringsAbout(condition.BackupLate, func(t *testing.T) situation {
 	assert.OK(t, os.WriteFile(place, nil, 0o600))
 	s := serveLater(t, scheduled(place)...)
 	s.pass(3 * time.Hour)
-	return situation{server: s, hands: unblock(t)}
+	return situation{server: s, byHand: func() { assert.OK(t, os.Remove(place)) }}
 })
 
 var _ = bringsAbout(condition.BackupLost, backupGone(0), backupGone(1),
@@ -179,7 +171,7 @@ func TestRemedyKeepsBuriedWrites(t *testing.T) {
 			situation{server: s, way: 1, hands: operator.Hands{remedy.ActionMoveAway: moveAway(t)}}.follow(name)
 			assert.Equal(t, s.keyCount("buried"), 1)
 			s.ends(name)
-			if name == condition.BuriedSnapshot { // the restore has changed the cluster's ID, and the plan has warned of this
+			if name == condition.BuriedSnapshot { // the restore has changed the cluster's ID
 				situation{server: s}.follow(condition.SeveralStores)
 			}
 			s.awaitStatus(status.sound)
@@ -196,10 +188,9 @@ func withRival(t *testing.T) (s, rival *server) {
 	return s, rival
 }
 
-// The end of a rival leaves its writes buried, as the plan says. Until then they cannot be accepted for good.
+// The end of a rival leaves its writes buried.
 var _ = bringsAbout(condition.BackupRival, func(t *testing.T) situation {
 	s, rival := withRival(t)
-	s.awaitPlan(condition.BuriedWrites, remedy.ActionFollow)
 	return situation{server: s, hands: operator.Hands{
 		remedy.ActionStopOther: func(remedy.Step, string) { rival.stop() },
 		remedy.ActionWait: func(remedy.Step, string) {
@@ -227,7 +218,11 @@ func keyless(flags func(string, ...string) []string, way int) func(*testing.T) s
 	}
 }
 
-var _ = bringsAbout(condition.BackupNotShared, func(t *testing.T) situation { return besideBackup(t, continuous(t.TempDir())...) })
+var _ = bringsAbout(condition.BackupNotShared, func(t *testing.T) situation {
+	s := besideBackup(t, continuous(t.TempDir())...)
+	s.byHand = func() { s.start(continuous(s.choices["DESTINATION"], s.Flags...)...) }
+	return s
+})
 
 // besideBackup starts a second server with other flags. It uses Postgres, where the first server stays in charge.
 func besideBackup(t *testing.T, flags ...string) situation {

@@ -36,28 +36,41 @@ var _ = bringsAbout(condition.BackupSameDisk, func(t *testing.T) situation {
 	return situation{server: s, choices: map[string]string{"DESTINATION": other}}
 })
 
-// The share has the older part of the backup, and the bare mount point has the rest. If either were missing, backup_lost would remain.
-var _ = bringsAbout(condition.BackupUnmounted, func(t *testing.T) situation {
-	s, share, point, fstab := newServer(t), t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "fstab")
-	run := s.ownMounts()
-	assert.OK(t, os.WriteFile(fstab, []byte(share+" "+point+" none bind 0 0\n"), 0o600))
-	run("mount", "--bind", fstab, "/etc/fstab")
-	run("mount", point)
-	s.start(continuous(point)...).ready().backedUp(share).awaitStatus(status.sound)
-	s.stop()
-	run("umount", point)
-	s.start(continuous(point)...).ready().backedUp(point)
-	st := s.awaitStatus(func(st status) bool { return st.has(condition.BackupLost) && st.has(condition.BackupUnmounted) })
-	assert.Equal(t, st.find(condition.BackupLost).Plan[0].Steps[0].Target, string(condition.BackupUnmounted))
-	hidden, err := filepath.Glob(point + "/continuous/v1/*/*")
-	assert.OK(t, err)
-	t.Cleanup(func() {
-		_, err := os.Stat(share + hidden[0][len(point):])
+var _ = bringsAbout(condition.BackupUnmounted, startsBeforeItsShare(".", inFstab), startsBeforeItsShare("keelson", mountedByHand))
+
+const inFstab, mountedByHand = true, false
+
+// The power returns, and the NAS is still down. The mount point is empty and writable, and the backup's directory is in it or below it.
+func startsBeforeItsShare(below string, listed bool) func(*testing.T) situation {
+	return func(t *testing.T) situation {
+		s, share, point, fstab := newServer(t), t.TempDir(), t.TempDir(), filepath.Join(t.TempDir(), "fstab")
+		run := s.ownMounts()
+		if listed {
+			assert.OK(t, os.WriteFile(fstab, []byte(share+" "+point+" none bind 0 0\n"), 0o600))
+			run("mount", "--bind", fstab, "/etc/fstab")
+		}
+		run("mount", "-t", "tmpfs", "nas", share)
+		run("mount", "--bind", share, point)
+		flags := continuous(filepath.Join(point, below), "--backup-schedule=@every 1h")
+		s.start(flags...).ready().awaitStatus(status.sound)
+		s.stop()
+		run("umount", point)
+		s.start(flags...).ready().put("meanwhile", 1)
+		st := s.awaitStatus(func(st status) bool { return st.has(condition.BackupUnmounted) })
+		left, err := os.ReadDir(point)
 		assert.OK(t, err)
-	})
-	command := func(step remedy.Step, _ string) { run(step.Words...) }
-	return situation{server: s, hands: operator.Hands{remedy.ActionRun: command, remedy.ActionMount: command}}
-})
+		if len(left) > 0 || st.has(condition.BackupLost) {
+			t.Errorf("the mount point has %v, and the status is %s", left, st.text)
+		}
+		return situation{server: s, hands: operator.Hands{remedy.ActionMount: func(step remedy.Step, _ string) {
+			if listed {
+				run(step.Words...)
+			} else {
+				run("mount", "--bind", share, step.Target)
+			}
+		}}}
+	}
+}
 
 // On Postgres the first server stays in charge.
 var _ = bringsAbout(condition.BackupFailing, func(t *testing.T) situation {
@@ -70,10 +83,7 @@ var _ = bringsAbout(condition.BackupFailing, func(t *testing.T) situation {
 	s.start(flags...).ready().awaitMetric(condition.BackupFailing, 1) // nobody has asked for the status
 	st := leader.awaitStatus(func(st status) bool { return st.has(condition.BackupFailing) })
 	assert.Equal(t, st.Promises[slices.Index(condition.Promises, condition.Restore)].State, condition.Broken)
-	return situation{server: s, hands: operator.Hands{remedy.ActionRemount: func(step remedy.Step, machine string) {
-		assert.Equal(t, machine, s.Name)
-		run("umount", step.Target)
-	}}}
+	return situation{server: s, byHand: func() { run("umount", place) }}
 })
 
 var _ = bringsAbout(condition.DatabaseUnsafe, func(t *testing.T) situation {

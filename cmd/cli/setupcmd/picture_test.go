@@ -228,7 +228,8 @@ func TestSpareTestsWhatALeaderNeeds(t *testing.T) {
 		assert.OK(t, os.Symlink(dir, link))
 	}
 	mount(t.TempDir())
-	a.followShown(a.call("status", "-w", "json").want(t, 1, "backup_not_shared"), 0, operator.Hands{remedy.ActionMount: operator.Only(t, link, func() { mount(share) })})
+	a.call("status").want(t, 1, "backup_not_shared", link)
+	mount(share)
 	a.client("status")
 
 	other, err := net.Listen("tcp", b.address)

@@ -109,6 +109,9 @@ func (s *setup) checkDir(ctx context.Context, p place) error {
 	if disk.PathWithin(path, s.place.DataDir) || disk.PathWithin(path, s.place.PKIDir) {
 		return errors.New("it is inside one of the server's own directories. " + elsewhere)
 	}
+	if err := destination.NewWriteDir(path).Beside(s.place.DataDir).CheckMount(); err != nil {
+		return err
+	}
 	var probe func(dir string) error
 	existing := disk.NearestExisting(path)
 	if p.witness {
@@ -132,7 +135,7 @@ func (s *setup) checkDir(ctx context.Context, p place) error {
 
 // warnOfBackupDisk says now what keelson status would say about the disk of the backup.
 func (s *setup) warnOfBackupDisk() {
-	d := audit.Disk{Dir: s.backupPlace().at.Dir(), Elsewhere: func() []remedy.Step { return nil }}
+	d := audit.Disk{Dir: s.backupPlace().at.Dir(), CheckMount: func() error { return nil }, Elsewhere: func() []remedy.Step { return nil }}
 	if s.opts.Datastore == "" {
 		d.DataDirs = []string{s.place.DataDir}
 	}

@@ -17,12 +17,11 @@ type FaultKind int
 const (
 	// Unclassified is for all other errors, such as those of the network.
 	Unclassified FaultKind = iota
+	Starting               // or stopping
 	WrongPassword
 	NotAdmitted // by pg_hba.conf
-	NoLogin     // the role is missing, or may not log in
 	Forbidden   // by a privilege, a limit, a setting or a trigger that Fault.Statement corrects
 	NoSlots     // max_connections
-	Starting    // or stopping
 	InRecovery
 	ReadOnly // by default_transaction_read_only in the server's configuration
 	DiskFull
@@ -40,8 +39,6 @@ type Fault struct {
 	Text string
 	// Statement is SQL for the administrator, or "".
 	Statement string
-	// Role is the quoted name of the role. It is set only for RowSecurity.
-	Role string
 }
 
 func (f Fault) Error() string { return f.Text }
@@ -82,7 +79,7 @@ func reportedIn(err error) Fault {
 	case e.Code == "28P01", e.Code == "08P01" && strings.Contains(e.Message, "authentication failed"): // pgbouncer has one code for all
 		f.Kind = WrongPassword
 	case e.Code == "28000" && byRole:
-		f.Kind, f.Statement = NoLogin, "ALTER ROLE "+role+" LOGIN"
+		f.Kind, f.Statement = Forbidden, "ALTER ROLE "+role+" LOGIN"
 	case e.Code == "28000":
 		f.Kind = NotAdmitted
 	case e.Code == "53300" && byRole:

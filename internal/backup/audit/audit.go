@@ -15,7 +15,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"golang.org/x/sys/unix"
 
 	"github.com/keelson-io/keelson/internal/backup/archive"
@@ -50,6 +49,8 @@ type Settings struct {
 	// Dir is the destination, unless that is a bucket. DataDirs hold the live data.
 	Dir      string
 	DataDirs []string
+	// CheckMount is that of the destination.Directory. It returns nil for a bucket.
+	CheckMount func() error
 	// CheckKey returns an error if the server has a secret key that does not open its backups.
 	CheckKey func() error
 	// KeyFile has that key.
@@ -272,7 +273,7 @@ func (a *Auditor) run(ctx context.Context, l check) condition.Evidence {
 func (a *Auditor) overdue() condition.Evidence {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.last = notKnown(cmp.Or(a.awaited, pending(a.place+" has not responded in time: check its mount or the network to it")))
+	a.last = notKnown(cmp.Or(a.awaited, pending(a.place+" has not responded in time")))
 	return a.last
 }
 
@@ -282,7 +283,7 @@ func (a *Auditor) explain(e condition.Evidence, err error) condition.Evidence {
 		return notKnown(p)
 	}
 	if err != nil {
-		return failing("the "+a.noun+" fails: "+Cause(err), Repair(a.place, err))
+		return unusable(a.place, "the "+a.noun+" fails", err)
 	}
 	return e
 }
@@ -355,6 +356,9 @@ func (a *Auditor) checkAccess(context.Context) (condition.Evidence, error) {
 
 // mayWrite asks the kernel whether the directory can be written. It writes nothing.
 func (s Settings) mayWrite() error {
+	if err := s.CheckMount(); err != nil {
+		return err
+	}
 	if err := unix.Access(s.Dir, unix.W_OK); errors.Is(err, unix.EROFS) || errors.Is(err, unix.EACCES) {
 		return &fs.PathError{Op: "write to", Path: s.Dir, Err: err}
 	}
@@ -362,7 +366,7 @@ func (s Settings) mayWrite() error {
 }
 
 func (a *Auditor) cannotTakeOver(err error) condition.Evidence {
-	return failing("the "+a.noun+" would stop if this server took over: "+Cause(err), Repair(a.place, err))
+	return unusable(a.place, "the "+a.noun+" would stop if this server took over", err)
 }
 
 // compareWithLeader tests whether this server could continue the backup that the leader's inventory describes.
@@ -388,26 +392,16 @@ func (a *Auditor) compareWithLeader(ctx context.Context) (condition.Evidence, er
 			return condition.Evidence{}, nil
 		}
 	}
-	return broken(condition.BackupNotShared, "the leader's "+a.noun+" is not in this server's "+a.place, a.NotSharedPlan()), nil
+	return broken(condition.BackupNotShared, "the leader's "+a.noun+" is not in this server's "+a.place, nil), nil
 }
 
-// NotSharedPlan implements ship.Source.NotSharedPlan. The inventory tells whether the leader's destination has the same name.
-func (a *Auditor) NotSharedPlan() remedy.Plan {
-	switch known := decodeInventory(a.Store.Index().Inventory(a.of)); {
-	case known.Place == 0:
-		return remedy.If("the leader makes no continuous backup", a.Remedies.Change("backup-continuous", "5s")...)
-	case known.Place != xxhash.Sum64String(a.place):
-		return remedy.Do(remedy.Set("backup-to", "DESTINATION").Noting("DESTINATION is that of the leader"), remedy.Restart())
-	case a.Dir == "":
-		return remedy.Do(remedy.Set("backup-s3-endpoint", "URL").Noting("URL is that of the leader"), remedy.Restart())
+// unusable returns the evidence for a destination whose use has ended with err. The effect is a clause, such as "a restore would fail".
+func unusable(place, effect string, err error) condition.Evidence {
+	plan := diagnose.Place(place, err)
+	if unmounted, ok := errors.AsType[*destination.NotMountedError](err); ok {
+		return broken(condition.BackupUnmounted, unmounted.Error()+", so the backup waits", plan)
 	}
-	return remedy.If("the leader's directory is on a share", remedy.MountShare(absolute(a.Dir))).
-		OrIf("it is on the leader's own disk", a.Remedies.Elsewhere()...)
-}
-
-// Repair returns the plan for a destination whose use has ended with err, which may be nil.
-func Repair(place string, err error) remedy.Plan {
-	return diagnose.Place(place, err).Noting("The server retries by itself")
+	return failing(effect+": "+Cause(err), plan)
 }
 
 // MarkReporter returns a function for the result of each attempt to write an archive.Mark. It reports backup_failing from the second
@@ -417,14 +411,12 @@ func MarkReporter(conditions *condition.List, place string) func(error) {
 	return func(err error) {
 		var found []condition.Condition
 		if failed && err != nil {
-			found = failing("the backup cannot be marked as in use, so another machine may take it over: "+Cause(err), Repair(place, err)).Against
+			found = unusable(place, "the backup cannot be marked as in use, so another machine may take it over", err).Against
 		}
 		failed = err != nil
 		part.Report(found...)
 	}
 }
-
-func absolute(dir string) string { return destination.Dir(dir).Absolute().String() }
 
 func kept(lag time.Duration, oldest time.Time) condition.Evidence {
 	if walltime.Unset(oldest.UnixMilli()) {
@@ -463,7 +455,7 @@ func (r refuser) refusal(err error, store archive.StoreID) condition.Evidence {
 	if errors.Is(err, archive.ErrContested) {
 		return broken(condition.BackupRival, refused+archive.ErrContested.Error(), r.Rival(r.place))
 	}
-	return failing("a restore would fail: "+Cause(err), Repair(r.place, err))
+	return unusable(r.place, "a restore would fail", err)
 }
 
 // volatileParts has the parts of an error that may be secret, or differ between two attempts.
@@ -499,7 +491,7 @@ func (s Settings) checkSettings() condition.Evidence {
 		}
 	}
 	if err := s.CheckKey(); err != nil {
-		return failing(Cause(err), remedy.Do(remedy.Correct(s.KeyFile).Noting("The file must have the secret key of one of the backup's recipients")))
+		return failing(Cause(err), remedy.Do(remedy.Correct(s.KeyFile)))
 	}
 	return condition.Evidence{}
 }

@@ -508,6 +508,22 @@ func TestLagCoversWritesThatWait(t *testing.T) {
 	})
 }
 
+// The last upload lacks the relaxed writes before it. So the backup is older than that upload.
+func TestLagOfRelaxedWritesDuringAnOutage(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSite(t, 1, continuous, "--sync=relaxed", "--sync-interval=2m", "--sync-relaxed-prefixes=k")
+		s.want("kept")
+		s.write(1, 10*time.Minute)
+		s.bucket.readOnly.Store(true)
+		first := time.Now()
+		s.write(10, 20*time.Second)
+		s.want("backup_failing")
+		if last := time.UnixMilli(s.backup.LastUnixMs); last.After(first) || first.Sub(last) > time.Minute {
+			t.Errorf("the backup is said to reach %v, and lacks the writes since %v", last, first)
+		}
+	})
+}
+
 func TestRegularChecksAskNoBucket(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := newSite(t, 1, "--backup-continuous=30s", scheduled)

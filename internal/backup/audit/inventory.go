@@ -169,7 +169,7 @@ func (a *Auditor) lost(what string, store archive.StoreID) []condition.Condition
 	}
 	text := "files in " + a.place + " are missing or damaged"
 	if what != "" {
-		text += ", so " + what + " can no longer be restored"
+		text += ", so " + what + " cannot be restored from there"
 	}
 	back := []remedy.Step{remedy.PutBack("the lost files of " + a.place)}
 	if len(a.marked) > 0 {
@@ -179,7 +179,7 @@ func (a *Auditor) lost(what string, store archive.StoreID) []condition.Condition
 		}
 		back = append(back, a.Remedies.Verify(verify))
 	}
-	plan := remedy.If("the files are in a copy, or on a disk that is not mounted", back...).
+	plan := remedy.If("the files are in a copy", back...).
 		OrIf("they are gone for good", a.Remedies.Accept("continue without them", accept...)).Losing("what only those files had")
 	return []condition.Condition{{Name: condition.BackupLost, Text: text, Plan: plan}}
 }
@@ -296,7 +296,7 @@ func (id LossID) String() string { return fmt.Sprintf("%08x", uint32(id)) }
 func ParseLossID(text string) (LossID, error) {
 	n, err := strconv.ParseUint(strings.TrimSpace(text), 16, 32)
 	if err != nil || n == 0 {
-		return 0, fmt.Errorf("%q is not the ID of a loss: keelson status prints the whole command", text)
+		return 0, fmt.Errorf("%q is not the ID of a loss: keelson status -w json has the whole command", text)
 	}
 	return LossID(n), nil
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/internal/backup/source"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // Spare describes a server that has no store yet, but may come to be in charge of the backup.
@@ -41,9 +40,9 @@ func (s Spare) Prove(ctx context.Context, effort condition.Effort) condition.Evi
 	case errors.Is(err, errNotShared):
 		return condition.Evidence{State: condition.NotSetUp}
 	case errors.Is(err, errNoKey):
-		return broken(condition.BackupUnencrypted, "the backup is encrypted, and would stop if this server took over, because it has no --backup-recipient", ship.EncryptionPlan())
+		return broken(condition.BackupUnencrypted, "the backup is encrypted, and would stop if this server took over, because it has no key to encrypt for", ship.EncryptionPlan())
 	case err != nil:
-		return failing("the backup would stop if this server took over: "+Cause(err), Repair(s.Place.String(), err))
+		return unusable(s.Place.String(), "the backup would stop if this server took over", err)
 	}
 	return condition.KeptUnless()
 }
@@ -110,10 +109,7 @@ func (u Unloaded) Evidence(ctx context.Context) condition.Evidence {
 }
 
 func (u Unloaded) check(ctx context.Context) (e condition.Evidence, _ error) {
-	nothing := failing(u.Place.String()+" has no intact backup of the store",
-		remedy.If("the files are in a copy, or on a disk that is not mounted", remedy.PutBack("the lost files of "+u.Place.String())).
-			OrIf("they are gone for good", remedy.Tell("a client to connect to the store").Noting("The store makes a new backup when it is loaded")).
-			Losing("the earlier moments of the backup"))
+	nothing := failing(u.Place.String()+" has no intact backup of the store", nil)
 	catalog, err := archive.List(ctx, u.Place)
 	if err != nil {
 		return e, err

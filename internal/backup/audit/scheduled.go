@@ -45,8 +45,8 @@ type scheduled struct {
 
 // Scheduled returns the Auditor of scheduled backups.
 func Scheduled(o Options, s Schedule) *Auditor {
-	if o.Dir != "" {
-		s.Place = destination.NewReadDir(o.Dir) // the listings of the Runner's directory write to it
+	if dir, ok := s.Place.(*destination.Directory); ok {
+		s.Place = dir.ReadOnly() // the listings of the Runner's directory write to it
 	}
 	a := newAuditor(o, mvcc.ScheduledBackup, s.Place.String())
 	a.noun = "scheduled backup"
@@ -211,7 +211,7 @@ func (s *scheduled) judge(ctx context.Context, l listing, lag time.Duration) (e 
 		return e, err
 	case len(catalog.Stores)+len(catalog.Strays) > 0:
 		return broken(condition.SeveralStores, "a restore would choose the continuous backup in "+s.place+", which this server does not write",
-			remedy.Do(s.Remedies.Change("backup-continuous", "5s")...).
+			remedy.If("it is this store's backup", s.Remedies.Change("backup-continuous", "5s")...).
 				OrIf("you need none of its data", remedy.MoveAway(s.place+"continuous")).Losing("the moments of that backup")), nil
 	}
 	oldest := slices.IndexFunc(l.all, func(b destination.Snapshot) bool { return l.owns(b) && !s.inventory.damaged(b.Name()) })
@@ -232,20 +232,7 @@ func (s *scheduled) replaceUnusable(ctx context.Context, l listing) (condition.E
 	if l.refused != nil {
 		text = "a restore would be refused: " + l.refused.Error()
 	}
-	if l.chosen.Time.IsZero() {
-		return failing(text, Repair(s.place, nil)), nil
-	}
-	move := remedy.MoveAway(l.obstacle().Name()).Noting("That snapshot is in " + s.place)
-	return failing(text, remedy.Do(move).Losing("the moment of that snapshot")), nil
-}
-
-// obstacle returns the snapshot that keeps a restore from choosing the store's newest one. A drill raises the revision, so the snapshots
-// of a drill are far above those of the store that goes on.
-func (l listing) obstacle() destination.Snapshot {
-	if beside, ok := errors.AsType[*source.BesideCopyError](l.refused); ok && l.store.Revision >= l.chosen.Revision {
-		return beside.Later // the store is that copy, and a wrong clock has dated one of the two
-	}
-	return l.chosen
+	return failing(text, nil), nil
 }
 
 // runAndFlush waits for work of the Runner, and then uploads the continuous backup. A restore would refuse a continuous backup that is

@@ -23,6 +23,7 @@ import (
 	"fmt"
 	"io/fs"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/backup/archive"
 	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/restore"
@@ -31,6 +32,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/diagnose"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/server/usage"
@@ -69,7 +71,26 @@ func Open(flags *config.Options) (destination.Target, error) {
 	if !place.IsSet() {
 		return nil, nil
 	}
-	return place.OpenTarget(dataDirs(flags)...)
+	target, err := place.OpenTarget(dataDirs(flags)...)
+	rememberMount(target, flags)
+	return target, err
+}
+
+func rememberMount(target destination.Target, flags *config.Options) {
+	if dir, ok := target.(*destination.Directory); ok {
+		dir.RememberMountIn(flags.MountNote(datadir.BackupMount))
+	}
+}
+
+// mountCheck returns destination.Directory.CheckMount for the flags. The result accepts any bucket.
+func mountCheck(flags *config.Options) func() error {
+	path := flags.BackupDestination().Dir()
+	if path == "" {
+		return func() error { return nil }
+	}
+	dir := destination.NewWriteDir(path).Beside(dataDirs(flags)...)
+	rememberMount(dir, flags)
+	return dir.CheckMount
 }
 
 // dataDirs returns the directories with the server's live data. A backup on their disk must leave room for them.
@@ -112,7 +133,7 @@ func (b *Set) Attach(to *store.Options, server Server) {
 	}
 	offer := store.Offer{Overview: func(o *usage.Options) {
 		o.Backups = b.States
-		o.RepairBackup = func() remedy.Plan { return audit.Repair(b.flags.BackupDestination().String(), b.failure()) }
+		o.RepairBackup = func() remedy.Plan { return diagnose.Place(b.flags.BackupDestination().String(), b.failure()) }
 	}}
 	if !server.hosted() { // a host checks the disk once for all its stores
 		offer.Check(DiskCheck(b.flags, b.remedies))
@@ -205,7 +226,8 @@ func listSnapshots(ctx context.Context, place destination.Destination, target de
 
 // DiskCheck returns the check for backup_unmounted and backup_same_disk.
 func DiskCheck(flags *config.Options, remedies *restore.Remedies) condition.Check {
-	return (&audit.Disk{Dir: flags.BackupDestination().Dir(), DataDirs: dataDirs(flags), Elsewhere: remedies.Elsewhere}).Check()
+	d := audit.Disk{Dir: flags.BackupDestination().Dir(), DataDirs: dataDirs(flags), CheckMount: mountCheck(flags), Elsewhere: remedies.Elsewhere}
+	return d.Check()
 }
 
 // SpareProof tests whether a spare could continue the backups if it became the leader. A spare has no store to attach them to.
@@ -217,20 +239,14 @@ func (b *Set) SpareProof() condition.Proof {
 	if err != nil {
 		return condition.Always(condition.NotShown, "")
 	}
-	spare := audit.Spare{Settings: b.auditSettings(), Place: target, Continuous: b.continuous != nil}
-	disk := DiskCheck(b.flags, b.remedies)
-	return func(ctx context.Context, effort condition.Effort) condition.Evidence {
-		if found := disk(ctx); len(found) > 0 && found[0].Name == condition.BackupUnmounted {
-			return condition.KeptUnless(found...)
-		}
-		return spare.Prove(ctx, effort)
-	}
+	return audit.Spare{Settings: b.auditSettings(), Place: target, Continuous: b.continuous != nil}.Prove
 }
 
 func (b *Set) auditSettings() audit.Settings {
 	f := b.flags
 	s := audit.Settings{
-		Dir: f.BackupDestination().Dir(), DataDirs: dataDirs(f), Keyless: f.EncryptionUndecided(), CheckKey: b.checkKey, Remedies: b.remedies,
+		Dir: f.BackupDestination().Dir(), DataDirs: dataDirs(f), CheckMount: mountCheck(f),
+		Keyless: f.EncryptionUndecided(), CheckKey: b.checkKey, Remedies: b.remedies,
 	}
 	if f.BackupIdentityFile != "" {
 		s.KeyFile = restore.Absolute(f.BackupIdentityFile)

@@ -79,7 +79,6 @@ func (c *continuous) open(s *store.Store) error {
 	c.auditor = audit.Continuous(c.set.auditOptions(s), c.Shipper)
 	o := s.Options()
 	source := ship.Source{Store: s.Data, Log: o.Log, InCharge: s.Group.InCharge, Tenure: s.Tenure, Corrupt: s.Corrupt, HighestClaim: c.auditor.HighestClaim}
-	source.NotSharedPlan = c.auditor.NotSharedPlan
 	if !c.server.hosted() { // a host writes one mark for all its stores
 		source.Members, source.Marked = c.members, audit.MarkReporter(o.Conditions, c.target.String())
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/diagnose"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/start"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
@@ -118,6 +119,7 @@ func (r *Restorer) listBackup(ctx context.Context) (_ *archive.StoreBackup, err 
 		if r.backups, err = r.place.Open(); err != nil {
 			return nil, unreadableError{err}
 		}
+		rememberMount(r.backups, r.into.Flags)
 	}
 	catalog, err := archive.List(ctx, r.backups)
 	if err != nil {
@@ -160,7 +162,7 @@ func newestSnapshot(all []destination.Snapshot) destination.Snapshot {
 type unreadableError struct{ error }
 
 func (e unreadableError) Error() string {
-	return "the destination cannot be read (" + e.error.Error() + "), and may hold a backup. Check its mount, the network and the credentials"
+	return "the destination cannot be read (" + e.error.Error() + "), and may hold a backup"
 }
 
 func (e unreadableError) Unwrap() error { return e.error }
@@ -278,7 +280,7 @@ func (r *Restorer) waysOn(why error, name condition.Name) remedy.Plan {
 	var plan remedy.Plan
 	switch {
 	case errors.As(why, new(unreadableError)):
-		return remedy.If(wantEmpty, beginEmpty...)
+		return diagnose.Place(r.place.String(), why)
 	case name != "" && !o.RestoreIfEmpty:
 		return remedy.If("the earlier store is lost", remedies.Newest()...).OrIf(wantEmpty, beginEmpty...)
 	case name == condition.BackupInUse:

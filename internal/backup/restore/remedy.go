@@ -111,10 +111,7 @@ const (
 
 // Snapshot returns the plan for a buried snapshot.
 func (r Remedies) Snapshot(b destination.Snapshot) remedy.Plan {
-	plan := r.buried(snapshotFlags(r.Flags, b), "--snapshot="+b.Name())
-	back := plan[1].Steps
-	back[len(back)-1].Note = "The status may then ask you to give up the snapshots of the replaced store"
-	return plan
+	return r.buried(snapshotFlags(r.Flags, b), "--snapshot="+b.Name())
 }
 
 // Timeline returns the plan for a timeline with buried writes.
@@ -160,11 +157,9 @@ func (r Remedies) OtherStore(own, other archive.StoreID) remedy.Plan {
 
 // Rival returns the plan for a place to which a clone of the store writes too. The clone shows the same plan.
 func (r Remedies) Rival(place string) remedy.Plan {
-	const staysOff = "It must not start again with that destination, not even at a boot"
+	const staysOff = "It must not start again with that destination"
 	plan := remedy.If("this store has the right data",
-		remedy.StopOther("the other server that writes to "+place).Noting(staysOff),
-		remedy.Wait("this condition has ended").Noting("That takes five listings of the backup, or five minutes with an interval of 5s. "+
-			"The writes that only the other server has then count as buried_writes"))
+		remedy.StopOther("the other server that writes to "+place).Noting(staysOff), remedy.Wait("this condition has ended"))
 	if r.Hosted == "" {
 		plan = plan.OrIf("this store is the copy, and is to keep running", r.Elsewhere()...)
 	}
@@ -179,11 +174,7 @@ func (r Remedies) Chosen(own archive.StoreID) remedy.Plan {
 }
 
 // Elsewhere returns the steps that give the store another destination.
-func (r Remedies) Elsewhere() []remedy.Step {
-	steps := r.Change("backup-to", "DESTINATION")
-	steps[0].Note = "DESTINATION is a bucket, or a directory on another disk, that no other store uses. It replaces any other setting of a directory or a bucket"
-	return steps
-}
+func (r Remedies) Elsewhere() []remedy.Step { return r.Change("backup-to", "DESTINATION") }
 
 // AllowEmpty returns the step that lets a server of keelson init begin an empty store. Other servers need none.
 func (r Remedies) AllowEmpty() []remedy.Step {
@@ -319,7 +310,7 @@ func (r Remedies) restoreSteps(source []string) []remedy.Step {
 		for _, name := range names {
 			steps = append(steps, restore("--data-dir=DIR", "--name="+name, "--initial-cluster="+o.InitialCluster,
 				"--initial-cluster-token="+o.InitialClusterToken, "--initial-advertise-peer-urls="+founders[name].String(), "--new-revision=REVISION").
-				On(name).Noting("DIR is that server's data directory, and REVISION is what the first restore has printed. That machine needs the same source"))
+				On(name).Noting("DIR is that server's data directory, and REVISION is what the first restore has printed"))
 		}
 	}
 	return append(steps, start)
@@ -331,7 +322,7 @@ func (r Remedies) StartOver() []remedy.Step {
 	if o := r.Flags; o.BackupSchedule != "" { // no server begins empty beside the old snapshots
 		steps = append(steps, r.Elsewhere()[0])
 	} else if o.BackupContinuous != 0 || o.RestoreIfEmpty {
-		steps = append(steps, remedy.MoveAway(o.BackupDestination().Absolute().File("continuous")).Noting("It is the backup of the old data"))
+		steps = append(steps, remedy.MoveAway(o.BackupDestination().Absolute().File("continuous")))
 	}
 	for _, allow := range r.AllowEmpty() {
 		steps = append(steps, r.onAll(allow))

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -48,8 +47,7 @@ func id(path string) string {
 type MountPoint struct {
 	// Device identifies the file system. Unlike the device of a file, it is the same for all subvolumes of btrfs and all of an overlay.
 	Device string
-	// Root is the folder of that file system which appears at Point. It is "/" unless the mount is a bind mount or a subvolume.
-	Root, Point string
+	Point  string
 }
 
 // MountTable says what is mounted, and what should be.
@@ -70,7 +68,7 @@ func ReadMountTable() MountTable {
 // NewMountTable returns the table for the kernel's mounts and the text of /etc/fstab.
 func NewMountTable(mounted []*mountinfo.Info, fstab string) (t MountTable) {
 	for _, m := range mounted {
-		t.Mounts = append(t.Mounts, MountPoint{Device: fmt.Sprintf("%d:%d", m.Major, m.Minor), Root: m.Root, Point: m.Mountpoint})
+		t.Mounts = append(t.Mounts, MountPoint{Device: fmt.Sprintf("%d:%d", m.Major, m.Minor), Point: m.Mountpoint})
 	}
 	for line := range strings.Lines(fstab) {
 		if f := strings.Fields(line); len(f) > 2 && !strings.HasPrefix(f[0], "#") && filepath.IsAbs(f[1]) {
@@ -96,11 +94,6 @@ func (t MountTable) Of(path string) (found MountPoint) {
 		}
 	}
 	return found
-}
-
-// Has reports whether something is mounted at a point.
-func (t MountTable) Has(point string) bool {
-	return slices.ContainsFunc(t.Mounts, func(m MountPoint) bool { return m.Point == point })
 }
 
 // PathWithin reports whether a clean, absolute path is dir or lies below it.

@@ -15,6 +15,8 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/diagnose"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // This file keeps the record's public part in the destination of the backup. A server applies the excerpts that it finds at its
@@ -280,11 +282,21 @@ func (k *Keeper) checkBackup(r *trust.Record) (found []condition.Condition) {
 				"The server applies the file at its next start", k.o.Backup, excerptName(foreign[0])),
 			Plan: settleForeignExcerpt(k.o.Backup.String() + excerptName(foreign[0])),
 		})
-	} else if err := k.backup.failure.Load(); err != nil {
-		found = append(found, condition.Condition{
-			Name: condition.BackupFailing, Text: "the list of revoked certificates in the backup cannot be read or updated: " + (*err).Error(),
-			Plan: k.repairExcerpts(*err),
-		})
+	} else if err := k.backup.failure.Load(); err != nil && !errors.As(*err, new(*destination.NotMountedError)) { // that is backup_unmounted
+		found = append(found, k.backupFails(*err))
 	}
 	return found
+}
+
+// backupFails returns the condition for an error of compareWithBackup. It speaks of revocations only if it has read their file.
+func (k *Keeper) backupFails(err error) condition.Condition {
+	c := condition.Condition{Name: condition.BackupFailing}
+	if damaged, ok := errors.AsType[*damagedExcerpt](err); ok {
+		c.Text = "the list of revoked certificates in the backup cannot be used: " + err.Error()
+		c.Plan = remedy.If("you have an intact copy", remedy.PutBack(damaged.file)).
+			OrIf("you have none", remedy.MoveAway(damaged.file)).Losing("any revocations that only this file has")
+		return c
+	}
+	c.Text, c.Plan = "the backup's destination cannot be used: "+err.Error(), diagnose.Place(k.o.Backup.String(), err)
+	return c
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/diagnose"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/selfmanage"
 )
@@ -348,13 +347,4 @@ func settleForeignExcerpt(file string) remedy.Plan {
 	return remedy.If("a copy of this cluster uses the same destination",
 		remedy.StopOther("that copy"), remedy.MoveAway(file).Noting("the server notices that within five minutes"),
 	).OrIf("no such copy exists", remedy.Restart().Noting("the server then applies the file, which cannot be undone"))
-}
-
-// repairExcerpts is for an error of compareWithBackup.
-func (k *Keeper) repairExcerpts(err error) remedy.Plan {
-	if damaged, ok := errors.AsType[*damagedExcerpt](err); ok {
-		return remedy.If("you have an intact copy", remedy.PutBack(damaged.file)).
-			Or(remedy.Do(remedy.MoveAway(damaged.file))).Losing("any revocations that only this file has")
-	}
-	return diagnose.Place(k.o.Backup.String(), err).Noting("the server needs the folder " + excerptFolder + " there, and retries automatically")
 }

@@ -44,6 +44,13 @@ func NewDir(path string) *Place {
 // NewBucket returns the place that a client reaches. It sends no request.
 func NewBucket(client destination.Target) *Place { return &Place{target: client, running: newCalls()} }
 
+// RememberMountIn is destination.Directory.RememberMountIn. It does nothing for a bucket.
+func (p *Place) RememberMountIn(note string) {
+	if p.dir != nil {
+		p.dir.RememberMountIn(note)
+	}
+}
+
 // String returns the path or the URL.
 func (p *Place) String() string {
 	if p.dir != nil {

@@ -14,7 +14,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/base/walltime"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
 
@@ -108,6 +107,7 @@ func (k *keeper) runRound(ctx context.Context) error {
 	catalog, err := k.list(ctx)
 	if err != nil {
 		k.stall = stall{} // nobody can upload to a place that is away
+		k.reportNotShared(false)
 		k.publish(nil)
 		return err
 	}
@@ -244,7 +244,7 @@ func (k *keeper) keepNewest(ctx context.Context, store *archive.StoreBackup, t *
 	case top != t:
 		// A clone has overtaken this server. While the highest claim has the reason Rival, a reader refuses to choose between the two.
 		k.quiet = 0
-		k.reportRival(store, top, condition.BuriedWrites) // the rival runs, and would bury more
+		k.reportRival(store, top)
 		return k.claim(ctx, store.ID, t.ID, top.Rank+1, archive.Rival)
 	case t.Contested && k.quiet < quietRounds:
 		// The rival may not have listed the place since this server's last claim.
@@ -434,10 +434,5 @@ func (k *keeper) reportNotShared(notShared bool) {
 		k.opts.Conditions.Clear(condition.BackupNotShared)
 		return
 	}
-	c := condition.Condition{Name: condition.BackupNotShared, Text: fmt.Sprintf("the leader's uploads do not arrive in %s", k.opts.Place)}
-	if k.source.NotSharedPlan != nil {
-		c.Plan = k.source.NotSharedPlan()
-	}
-	c.Plan = c.Plan.OrIf("the leader reports that its uploads fail", remedy.Follow(condition.BackupFailing))
-	k.opts.Conditions.Set(c)
+	k.opts.Conditions.Set(condition.Condition{Name: condition.BackupNotShared, Text: fmt.Sprintf("the leader's uploads do not arrive in %s", k.opts.Place)})
 }

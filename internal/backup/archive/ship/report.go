@@ -52,13 +52,13 @@ func (s *Shipper) reviewBuried(ctx context.Context, store *archive.StoreBackup, 
 	return nil
 }
 
-// reportRival reports that another timeline was the newest one a short while ago. causes lists what cannot be cured while that lasts.
-func (s *Shipper) reportRival(store *archive.StoreBackup, other *archive.Timeline, causes ...condition.Name) {
+// reportRival reports that another timeline was the newest one a short while ago.
+func (s *Shipper) reportRival(store *archive.StoreBackup, other *archive.Timeline) {
 	s.update(func(st *state) { st.rival = true })
 	c := condition.Condition{
-		Name: condition.BackupRival, Causes: causes,
-		Text: fmt.Sprintf("another server writes a diverged copy of this store (%s) to the same destination, or did so until recently: %s. "+
-			"It may run on a copy of this machine or of its disk", store.ID, archive.Describe([]*archive.Timeline{other})),
+		Name: condition.BackupRival,
+		Text: fmt.Sprintf("another server writes a diverged copy of this store (%s) to the same destination, or did so until recently: %s",
+			store.ID, archive.Describe([]*archive.Timeline{other})),
 	}
 	if s.opts.Rival != nil {
 		c.Plan = s.opts.Rival(s.opts.Place.String())
@@ -68,7 +68,7 @@ func (s *Shipper) reportRival(store *archive.StoreBackup, other *archive.Timelin
 
 // EncryptionPlan returns the plan for a server that has no recipient, although the backup is encrypted.
 func EncryptionPlan() remedy.Plan {
-	recipient := remedy.Set("backup-recipient", "PUBLIC_KEY").Noting("PUBLIC_KEY is the age key that the backup was encrypted to, or a new one")
+	recipient := remedy.Set("backup-recipient", "PUBLIC_KEY")
 	return remedy.Do(recipient, remedy.Restart()).
 		OrIf("new backups need no encryption", remedy.Set("backup-unencrypted", "true"), remedy.Restart())
 }
@@ -145,7 +145,16 @@ func (s *Shipper) unsafe(st *state) time.Duration {
 	if st.caughtUp(s.source.Store.Index()) {
 		return 0
 	}
-	return time.Since(st.safeAt)
+	return time.Since(st.safeAt) + st.hiddenIfFailing()
+}
+
+// hiddenIfFailing returns how far the last upload was behind the relaxed writes. While the uploads work, that delay is by design, and must
+// not count as an overdue upload. But an outage of the place loses those writes too.
+func (st *state) hiddenIfFailing() time.Duration {
+	if st.failure == nil {
+		return 0
+	}
+	return st.hidden
 }
 
 // Progress returns the last time at which the backup had every change, and whether the last upload failed. The time is zero if
@@ -157,7 +166,7 @@ func (s *Shipper) Progress() (safeAt time.Time, failing bool) {
 	case st.caughtUp(s.source.Store.Index()):
 		return now, failing
 	case !st.provenAt.IsZero():
-		safeAt = now.Add(-time.Since(st.provenAt))
+		safeAt = now.Add(-time.Since(st.provenAt) - st.hiddenIfFailing())
 	case !failing: // the first step will tell; the last object of an idle store may be of any age
 		return time.Time{}, false
 	}
@@ -187,7 +196,7 @@ func (s *Shipper) Collect(out chan<- prometheus.Metric) {
 	flag("shipping", "Whether this server writes the continuous backup: 1 is yes, 0 is no.", inCharge)
 	flag("rival", "Whether another server runs a diverged copy of this store and backs it up to the same destination: 1 is yes, 0 is no.", st.rival && inCharge)
 	if inCharge {
-		put(prometheus.GaugeValue, "unsafe_seconds", "The lag of the continuous backup: the age of the oldest change that may not be uploaded yet. Only the server that writes the backup exports it.", s.unsafe(&st).Seconds())
+		put(prometheus.GaugeValue, "unsafe_seconds", "The lag of the continuous backup: the age of the oldest change that may not be uploaded yet. While the uploads work, a relaxed write counts only once it is on the disk. Only the server that writes the backup exports it.", s.unsafe(&st).Seconds())
 	}
 	if !st.oldest.IsZero() {
 		put(prometheus.GaugeValue, "oldest_timestamp_seconds", "The Unix time of the oldest point in time that can be restored.", float64(st.oldest.UnixMilli())/1e3)

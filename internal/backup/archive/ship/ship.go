@@ -75,8 +75,6 @@ type Source struct {
 	Marked func(error)
 	// HighestClaim returns the highest claim that the place is known to have had. Optional.
 	HighestClaim func() int64
-	// NotSharedPlan returns the plan for a server whose place lacks the uploads of the server in charge. Optional.
-	NotSharedPlan func() remedy.Plan
 	// Compare is called before this server claims a timeline. It returns when the store has been compared with the place. Optional.
 	Compare func(context.Context) error
 	// Vanished is called when the place lacks what this server has uploaded. It must not block. Optional.
