@@ -31,8 +31,6 @@ type Environment struct {
 	Version string
 	// MinRevisions is the minimum number of revisions that an automatic compaction keeps.
 	MinRevisions int64
-	// NextStart tests the systemd service that runs the server. Only the keelson binary sets it.
-	NextStart condition.Proof
 	// Database configures the connections to Postgres.
 	Database datastore.Tuning
 	// Spellings is remedy.Site.Spellings. Optional.

@@ -81,7 +81,7 @@ func (h *Hosting) Open(ctx context.Context, t Tenant) (*HostedStore, error) {
 
 // open is like Process.open. The host has checked the flags, and has the sockets.
 func (s *HostedStore) open(ctx context.Context, h *Hosting) error {
-	parts, err := s.prepare()
+	parts, err := s.prepare((*setup).readForStore)
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,8 @@ import (
 	"runtime"
 	"time"
 
+	"filippo.io/age"
+
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/backup/archive"
@@ -29,7 +31,6 @@ import (
 	"github.com/keelson-io/keelson/server/etcdv3"
 	"github.com/keelson-io/keelson/server/front"
 	"github.com/keelson-io/keelson/server/listen"
-	"github.com/keelson-io/keelson/server/token"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -78,13 +79,10 @@ func NewHosting(opts config.Options, env Environment) *Hosting {
 	}
 }
 
-// Check refuses the options that would make every store fail.
-func (h *Hosting) Check() error {
-	if _, err := tokensOf(&h.opts, token.Options{Logger: h.env.Logger}); err != nil {
-		return err
-	}
-	_, err := backups.New(&h.opts, nil)
-	return err
+// PrepareHost refuses the options that would make every store fail. It returns the secret keys of --backup-identity-file.
+func PrepareHost(opts config.Options, env Environment) ([]age.Identity, error) {
+	p, err := (&setup{opts: opts, env: env, logger: env.Logger}).readForHost()
+	return p.keys, err
 }
 
 // Tune manages the memory of the process until ctx ends.

@@ -29,7 +29,7 @@ func OpenPast(ctx context.Context, opts config.Options, env Environment, log equ
 }
 
 func (p *Past) open(ctx context.Context, log equals.Log) error {
-	parts, err := p.prepare()
+	parts, err := p.prepare((*setup).readForStore)
 	if err != nil {
 		return err
 	}

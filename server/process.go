@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -82,25 +81,21 @@ func (p *Process) start(ctx context.Context) (*Process, error) {
 // open is the start of a server.
 func (p *Process) open(ctx context.Context) (err error) {
 	// 1. Check the flags, and read the files that they name. The data are not touched yet. The keeper renews the certificates of --pki-dir.
-	if err := cmp.Or(refuseOthers(p.opts), refuseUnprotected(&p.opts)); err != nil {
+	nextStart := newSettingsProof(p.given, p.env, (*setup).readForServer)
+	parts, err := p.prepare(nextStart.read)
+	if err != nil {
 		return err
 	}
-	if p.keeper, err = p.openKeeper(p.observer.Describe); err != nil {
+	p.starter.restorer, parts.restorer = parts.restorer, nil // the starter drops its secret keys when the log is open
+	if p.keeper, err = p.openKeeper(p.observer.Describe); hasLostDisk(&p.opts, err) {
+		return NextStart{Options: p.opts}.lostDisk(ctx)
+	} else if err != nil {
 		return err
 	}
 	if p.mayWait() {
 		if err := p.starter.beginWaiting(ctx); err != nil {
 			return err
 		}
-	}
-	nextStart := newSettingsProof(p.given, p.env)
-	nextStart.conditions = p.conditions
-	parts, err := p.prepare()
-	if err != nil {
-		return err
-	}
-	if err := p.starter.openRestorer(); err != nil {
-		return err
 	}
 	if err := p.checkWitness(ctx); err != nil {
 		return err

@@ -2,6 +2,7 @@ package server
 
 import (
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -44,7 +45,7 @@ func TestSettingsProof(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := newSettingsProof(o, Environment{OwnsProcess: true})
+	p := newSettingsProof(o, Environment{OwnsProcess: true}, (*setup).readForServer)
 	p.others = func() []string { return []string{"b"} }
 	for _, c := range [][3]string{
 		{"config", base + "log-level: debug", ""},
@@ -60,8 +61,7 @@ func TestSettingsProof(t *testing.T) {
 		{"config", base + "election-timeout: 1", "election-timeout"},
 		{"config", base + "log-outputs: [missing/log]", "--log-outputs"},
 		{"config", base + "peer-transport-security: {cert-file: typo.crt, key-file: typo.key}", "typo.crt"},
-		{"config", base + "listen-peer-urls: http://127.0.0.2:2380", "a different listen-peer-urls"},
-		{"config", base + "quota-backend-bytes: 8192", "a different quota"},
+		{"config", base + "restore-if-empty: true\nbackup-store: nonsense", "--backup-store"},
 		{"config", base + "listen-metrics-urls: unix:///missing/socket", "listen on /missing"},
 		{"password", "", "is empty"},
 		{"jwt", "", "priv-key"},
@@ -77,10 +77,27 @@ func TestSettingsProof(t *testing.T) {
 		if err := syscall.Mkfifo(path, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		piped := newSettingsProof(o, Environment{})
+		piped := newSettingsProof(o, Environment{}, (*setup).readForServer)
 		expectFinding(t, piped.prove, "")
 		_ = os.Remove(path)
 		expectFinding(t, piped.prove, "")
 		putFile(t, path, text)
 	}
+}
+
+// A host reads its key at the start, whatever kind of backup it makes.
+func TestSettingsProofOfAHost(t *testing.T) {
+	key, _ := age.GenerateHybridIdentity()
+	o, env := config.Default(), Environment{Logger: slog.New(slog.DiscardHandler)}
+	o.ListenClientURLs, o.ListenPeerURLs = nil, nil
+	o.BackupIdentityFile = filepath.Join(t.TempDir(), "identity")
+	putFile(t, o.BackupIdentityFile, key.String())
+	proof := NewHosting(o, env).SettingsProof()
+	expectFinding(t, proof, "")
+	putFile(t, o.BackupIdentityFile, "junk")
+	_, err := PrepareHost(o, env)
+	if err == nil {
+		t.Fatal("a host starts with a damaged key")
+	}
+	expectFinding(t, proof, err.Error())
 }

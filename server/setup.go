@@ -1,8 +1,10 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"path/filepath"
 	"slices"
@@ -10,10 +12,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"filippo.io/age"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/backup/restore"
+	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
@@ -39,6 +43,7 @@ type setup struct {
 	counted *metrics.Metrics
 	// conditions are those of the start and of the store.
 	conditions   *condition.List
+	binding      *condition.Part // see reportBind
 	installation selfmanage.Installation
 	// remedies make the plans for the conditions that need a restore.
 	remedies restore.Remedies
@@ -59,6 +64,7 @@ func newSetup(opts config.Options, env Environment) *setup {
 	site := selfcheck.SiteOf(&opts, env.OwnsProcess)
 	site.Spellings = env.Spellings
 	s.conditions.Locate(site)
+	s.binding = s.conditions.NewPart()
 	s.installation = selfcheck.InstallationOf(site, opts.PKIDir)
 	s.conditions.Uses(storageOf(&opts), placesOf(&opts)...)
 	if env.ShareConditions != nil {
@@ -101,11 +107,25 @@ type prepared struct {
 	rootPassword string
 	tracer       store.Tracer // nil without tracing
 	backups      *backups.Set
+	restorer     *backups.Restorer // set by readForServer, if there is a destination for backups
+	keys         []age.Identity    // set by readForHost
 }
 
+// A reader checks the flags of one kind of server, and reads the files that they name. It must change nothing, and open no connection,
+// because the proof of the next start calls it too.
+type reader func(*setup) (prepared, error)
+
 // prepare comes before the server looks at its data. That can mean a wait without a limit, and a wrong flag must be refused at once.
-func (s *setup) prepare() (p prepared, err error) {
+func (s *setup) prepare(read reader) (p prepared, err error) {
 	setRaftDefaults(&s.opts, s.logger)
+	if p, err = read(s); err == nil {
+		p.tracer, err = s.openTracer()
+	}
+	return p, err
+}
+
+// readForStore is the reader for what each store needs, also one of a host.
+func (s *setup) readForStore() (p prepared, err error) {
 	tokens := token.Options{Logger: s.logger, Clock: func() (time.Time, error) { return s.loaded.Load().Now() }}
 	if s.tenant != nil {
 		tokens.Store = s.tenant.ID
@@ -116,21 +136,42 @@ func (s *setup) prepare() (p prepared, err error) {
 	if p.rootPassword, err = readRootPassword(s.opts.InitialRootPasswordFile); err != nil {
 		return p, err
 	}
-	if p.tracer, err = s.openTracer(); err != nil {
-		return p, err
-	}
-	if s.tenant == nil { // a host checks the key once
-		if err := checkHealingKey(&s.opts); err != nil {
-			return p, err
-		}
-	}
 	p.backups, err = backups.New(&s.opts, &s.remedies)
 	return p, err
 }
 
+// readForServer is the reader of keelson serve, keelson kine and package embed.
+func (s *setup) readForServer() (p prepared, err error) {
+	if err := cmp.Or(refuseOthers(s.opts), refuseUnprotected(&s.opts)); err != nil {
+		return p, err
+	}
+	if p, err = s.readForStore(); err != nil {
+		return p, err
+	}
+	if err := checkHealingKey(&s.opts); err != nil {
+		return p, err
+	}
+	if _, err := witnessOf(&s.opts); err != nil {
+		return p, fmt.Errorf("--witness: %w", err)
+	}
+	p.restorer, err = backups.NewRestorer(s.restoreTarget(), &s.remedies)
+	return p, err
+}
+
+// readForHost is the reader of keelson host.
+func (s *setup) readForHost() (p prepared, err error) {
+	if p, err = s.readForStore(); err != nil {
+		return p, err
+	}
+	if p.keys, err = agekeys.Identities(s.opts.BackupIdentityFile); p.keys == nil {
+		return p, err
+	}
+	return p, agekeys.CheckPair(p.keys, s.opts.BackupRecipients)
+}
+
 // network returns the server's access to its sockets.
 func (s *setup) network() front.Network {
-	n := front.Network{Flags: &s.opts, Logger: s.logger, StopTimeout: s.env.StopTimeout}
+	n := front.Network{Flags: &s.opts, Logger: s.logger, StopTimeout: s.env.StopTimeout, Tried: s.reportBind}
 	if s.keeper != nil {
 		n.ClientGate, n.PeerGate, n.PeerName = s.keeper.ClientGate(), s.keeper.PeerGate(), trust.MemberName
 	}

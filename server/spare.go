@@ -46,7 +46,7 @@ func (p *Process) watchSpare(ctx context.Context, settings *settingsProof, backu
 		}))
 	}
 	prove(condition.Restart, "the settings", settings.prove)
-	prove(condition.Restart, "the machine", func(context.Context, condition.Effort) condition.Evidence { return p.proveRoom(settings) })
+	prove(condition.Restart, "the machine", func(context.Context, condition.Effort) condition.Evidence { return p.proveRoom() })
 	prove(condition.Restore, "the backup", backupSet.SpareProof())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -66,14 +66,14 @@ func (p *Process) watchSpare(ctx context.Context, settings *settingsProof, backu
 }
 
 // proveRoom tests what a spare does not use yet: its client port, and the disk for its data.
-func (p *Process) proveRoom(settings *settingsProof) condition.Evidence {
+func (p *Process) proveRoom() condition.Evidence {
 	const fails = "this spare could not become a member: "
 	o := &p.given
 	if o.Machine.Network != nil { // the simulator's ports and disks are not the machine's
 		return condition.KeptUnless()
 	}
 	if err := checkAddresses(nil, o.ListenClientURLs); err != nil {
-		return selfcheck.RestartUnsafe(fails+err.Error(), settings.repair(err, nil))
+		return selfcheck.RestartUnsafe(fails+err.Error(), startFails(o, err).Plan)
 	}
 	for _, dir := range []string{config.AbsoluteIfSet(o.DataDir), config.AbsoluteIfSet(o.WALDir)} {
 		if dir == "" {

@@ -183,12 +183,6 @@ func (s *starter) useFlags() {
 	f.HasBackup, f.HasPKI = s.restorer != nil, s.keeper != nil && !o.InMemory()
 }
 
-// openRestorer lets the start look into the backup's destination.
-func (s *starter) openRestorer() (err error) {
-	s.restorer, err = backups.NewRestorer(s.restoreTarget(), &s.remedies)
-	return err
-}
-
 // retryIfInUse starts over if another process holds the files. That may be the server before this one, or a repair, and may change them.
 func (s *starter) retryIfInUse(ctx context.Context, failed error) error {
 	if err := s.inUse.Retry(ctx, s.logger, "the data directory "+s.opts.DataDir, failed); err != nil {
@@ -318,7 +312,7 @@ func (s *starter) loadOptions() (err error) {
 	return nil
 }
 
-func (s *starter) restoreTarget() restore.Target {
+func (s *setup) restoreTarget() restore.Target {
 	return restore.Target{Flags: &s.opts, Database: s.env.Database, Logger: s.logger, AtStart: true}
 }
 

@@ -159,7 +159,8 @@ func Restorer(opts config.Options, env Environment) (func(ctx context.Context, s
 		return nil, nil
 	}
 	s := newStarter(newSetup(opts, env), front.NewWaiting(&opts, env.OwnsProcess))
-	if err := s.openRestorer(); err != nil {
+	var err error
+	if s.restorer, err = backups.NewRestorer(s.restoreTarget(), &s.remedies); err != nil {
 		return nil, err
 	}
 	return func(ctx context.Context, store string) error {

@@ -69,6 +69,9 @@ func keeperOptionsOf(f *config.Options) pki.KeeperOptions {
 	return o
 }
 
+// SelfOf returns the name and the addresses of a server with --pki-dir.
+func SelfOf(f *config.Options) pki.Self { return keeperOptionsOf(f).Self }
+
 // markBegun records in --pki-dir that this machine has had a store. A later start without data then waits, and does not begin empty.
 func (s *setup) markBegun(ctx context.Context) error {
 	if s.keeper == nil {

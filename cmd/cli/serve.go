@@ -16,14 +16,12 @@ import (
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
 	"github.com/keelson-io/keelson/cmd/cli/display"
-	"github.com/keelson-io/keelson/cmd/cli/installed"
 	"github.com/keelson-io/keelson/drivers"
 	_ "github.com/keelson-io/keelson/embed/tracing" // for --enable-distributed-tracing
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/host"
-	"github.com/keelson-io/keelson/internal/status/selfcheck"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/datastore"
@@ -55,7 +53,7 @@ func serverFlags() (sections []*command.Section) {
 // serve runs the server with etcd's command line.
 func serve(ctx context.Context, p *command.Program, args []string) error {
 	in := config.Input{Args: args, Environ: p.Environ, Machine: p.Machine}
-	return runServer(ctx, p, in, func(opts config.Options, logger *slog.Logger) (service, error) { return open(ctx, p, opts, logger) })
+	return runServer(ctx, p, in, func(opts config.Options, logger *slog.Logger) (service, error) { return open(ctx, opts, logger) })
 }
 
 // endEarly handles an error of config.Load.
@@ -152,7 +150,7 @@ func welcomeWhenReady(p *command.Program, opts *config.Options, n *runner) (stop
 }
 
 // open opens the server. If etcd wrote the data directory, that directory is converted first.
-func open(ctx context.Context, p *command.Program, opts config.Options, logger *slog.Logger) (*runner, error) {
+func open(ctx context.Context, opts config.Options, logger *slog.Logger) (*runner, error) {
 	err := datastore.AwaitUnused(ctx, logger, "the data directory "+opts.DataDir, func() error {
 		err := restore.Adopt(ctx, &opts, logger)
 		if errors.Is(err, restore.ErrBusy) {
@@ -163,11 +161,7 @@ func open(ctx context.Context, p *command.Program, opts config.Options, logger *
 	if err != nil {
 		return nil, err
 	}
-	host := server.Environment{Logger: logger, OwnsProcess: true}
-	if selfcheck.RunsAsService() {
-		host.NextStart = installed.ProveNextStart(ctx, p, installed.RunningWith(&opts))
-	}
-	first, err := server.Open(ctx, opts, host)
+	first, err := server.Open(ctx, opts, server.Environment{Logger: logger, OwnsProcess: true})
 	return &runner{first}, err
 }
 

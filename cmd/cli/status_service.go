@@ -23,7 +23,7 @@ func absence(ctx context.Context, p *command.Program, usual string) string {
 		return setUp
 	case s.PID != 0: // it runs where the command cannot reach it
 		if found := s.Obstacles(ctx, new(installed.Running)); len(found) > 0 {
-			return usual + "\nkeelson.service runs, but " + found[0].Text + ".\n" + found[0].Plan.At(remedy.Site{Service: serviceName}).String()
+			return usual + "\nkeelson.service runs, but " + found[0].Text + ".\n" + found[0].Advice().At(remedy.Site{Service: serviceName}).String()
 		}
 	}
 	return usual
@@ -105,8 +105,8 @@ func nextStart(ctx context.Context, s *installed.Service, server *resolve.Server
 	return all
 }
 
-// setsUp reports whether a way ends with keelson init or keelson join, which start the server themselves.
+// setsUp reports whether a way ends with a command that sets the machine up again. That starts the server itself.
 func setsUp(way remedy.Way) bool {
 	words := way.Steps[len(way.Steps)-1].Words
-	return len(words) > 1 && words[0] == "keelson" && (words[1] == "init" || words[1] == "join")
+	return len(words) > 1 && words[0] == "keelson" && slices.Contains([]string{"init", "join", "member"}, words[1])
 }

@@ -30,7 +30,6 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/keelson-io/keelson/drivers/datadir"
-	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -113,22 +112,14 @@ func (h *Host) open(ctx context.Context, o *config.Options) (err error) {
 	if h.trust, err = readTrust(h.settings.trust); err != nil {
 		return err
 	}
-	if h.keys, err = agekeys.Identities(o.BackupIdentityFile); err != nil {
+	if h.keys, err = server.PrepareHost(*o, h.program); err != nil {
 		return err
-	}
-	if h.keys != nil {
-		if err := agekeys.CheckPair(h.keys, o.BackupRecipients); err != nil {
-			return err
-		}
 	}
 	if err := h.openCatalog(ctx, o); err != nil {
 		return err
 	}
 	h.findings = openFindings(h.settings.dataDir, h.logger)
 	h.hosting = server.NewHosting(*o, h.program)
-	if err := h.hosting.Check(); err != nil {
-		return err
-	}
 	if err := h.openSaver(); err != nil {
 		return err
 	}

@@ -369,7 +369,7 @@ var Kinds = []Kind{
 	{
 		Name: RestartUnsafe, Severity: Warning, Breaks: []Promise{Restart},
 		Meaning: "A file that the server reads at startup is missing, invalid or inaccessible. After a restart, the server would fail to start, or would serve different data. Or the members disagree on `--restore-if-empty`",
-		FindOut: "what has changed since the server's last start, and do not restart it before that is undone",
+		FindOut: "what has changed since the server's last good start. If the server still runs, do not restart it before that is undone",
 		Page:    "docs/emergencies/does-not-start.md",
 	},
 	{

@@ -30,6 +30,8 @@ type Network struct {
 	// ClientGate, PeerGate and PeerName are set with --pki-dir. They admit certificates by the record of machines, and name the peers.
 	ClientGate, PeerGate listen.Gate
 	PeerName             string
+	// Tried gets the result of each attempt to bind. Optional.
+	Tried func(error)
 }
 
 // serverOptions returns what the servers of all endpoints have in common.
@@ -61,7 +63,11 @@ type endpoint struct {
 
 func (n Network) listen(urls []url.URL, tls *listen.TLS) ([]*listen.Listener, error) {
 	o := n.Flags.SocketOptions
-	return listen.Open(urls, listen.Options{Machine: n.Flags.Machine, TLS: tls, ReusePort: o.ReusePort, ReuseAddress: o.ReuseAddress})
+	listeners, err := listen.Open(urls, listen.Options{Machine: n.Flags.Machine, TLS: tls, ReusePort: o.ReusePort, ReuseAddress: o.ReuseAddress})
+	if n.Tried != nil {
+		n.Tried(err)
+	}
+	return listeners, err
 }
 
 // ListenToPeers opens the sockets of the peer URLs.

@@ -192,6 +192,21 @@ func (n Network) LoadPeerTLS() (PeerTLS, error) {
 	return PeerTLS{s.files, server, client}, err
 }
 
+// ReadTLS reads the TLS files as a start does. It leaves out those that a start would write itself.
+func (n Network) ReadTLS() (err error) {
+	f := n.Flags
+	if f.PKIDir != "" {
+		return nil
+	}
+	if !f.ClientTLS.SelfSigns() {
+		_, err = n.clientSide().forClients(slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs, f.ListenMetricsURLs))
+	}
+	if err == nil && f.HasFiles() && !f.PeerTLS.SelfSigns() {
+		_, err = n.LoadPeerTLS()
+	}
+	return err
+}
+
 // sharesCA reports whether a CA of the clients is a CA of the peers, or was issued by one. The listeners report a file that cannot be read.
 func sharesCA(clientFile, peerFile string) bool {
 	read := func(path string) (all []*x509.Certificate) {

@@ -1,5 +1,5 @@
-// Package installed knows where the settings and the files of an installed server are, and controls its systemd service. It also decides
-// what the next start of that service would do. It knows no particular command. Package resolve decides when its settings count.
+// Package installed knows where the settings and the files of an installed server are, and controls its systemd service. It also finds
+// what keeps that service from starting. It knows no particular command. Package resolve decides when its settings count.
 //
 // There are two layouts. That of the package is in deploy/systemd and deploy/package. With --dir, one directory has everything, and the
 // user runs the server.
@@ -54,8 +54,6 @@ type Layout struct {
 	UnderSystemd bool
 
 	program *command.Program
-	// fromFiles makes the layout read the unit's files, and not ask systemd. Its State then has only Disabled.
-	fromFiles bool
 }
 
 // DefineDir defines --dir.

@@ -21,10 +21,7 @@ const (
 	unitName = "keelson.service"
 	// showTimeout bounds a question to systemd.
 	showTimeout = time.Minute
-	properties  = "LoadState,UnitFileState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment," +
-		"Requires,ReadWritePaths,WorkingDirectory,ExecStartPre,SupplementaryGroups," +
-		"ProtectHome,ProtectSystem,PrivateTmp,PrivateNetwork,NetworkNamespacePath,JoinsNamespaceOf,InaccessiblePaths,ReadOnlyPaths,BindPaths," +
-		"RuntimeDirectory,StateDirectory,CacheDirectory,LogsDirectory,ConfigurationDirectory"
+	properties  = "LoadState,UnitFileState,ActiveState,SubState,MainPID,StatusText,NRestarts,User,Group,ExecStart,Environment,EnvironmentFiles,UnsetEnvironment"
 )
 
 // errMasked says that systemd refuses to start the service.
@@ -67,10 +64,7 @@ type unit map[string][]string
 
 func (u unit) one(name string) string { return strings.Join(u[name], " ") }
 
-func (p *Layout) askUnit(ctx context.Context) (unit, error) {
-	if p.fromFiles {
-		return p.readUnit()
-	}
+func (p *Layout) show(ctx context.Context) (unit, error) {
 	ctx, cancel := context.WithTimeout(ctx, showTimeout)
 	defer cancel()
 	out, err := p.systemctl(ctx, "show", "--property="+properties)
@@ -85,14 +79,6 @@ func (p *Layout) askUnit(ctx context.Context) (unit, error) {
 		if name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "="); value != "" {
 			u[name] = append(u[name], value)
 		}
-	}
-	return u, nil
-}
-
-func (p *Layout) show(ctx context.Context) (unit, error) {
-	u, err := p.askUnit(ctx)
-	if err != nil {
-		return nil, err
 	}
 	switch state := u.one("LoadState"); state {
 	case "loaded":

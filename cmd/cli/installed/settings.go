@@ -59,8 +59,8 @@ func (l Launch) Options() (config.Options, error) {
 	return o, nil
 }
 
-// TheUnit stands for the files of the service's unit, in a sentence.
-const TheUnit = "the unit keelson.service (systemctl cat keelson shows its files)"
+// theUnit stands for the files of the service's unit, in a sentence.
+const theUnit = "the unit keelson.service (systemctl cat keelson shows its files)"
 
 func (p *Layout) fileOf(l Launch) string {
 	namesFile := func(arg string) bool {
@@ -68,7 +68,7 @@ func (p *Layout) fileOf(l Launch) string {
 	}
 	switch {
 	case slices.ContainsFunc(l.Args, func(arg string) bool { return !namesFile(arg) }):
-		return TheUnit
+		return theUnit
 	case len(l.Args) > 0:
 		return p.ConfigFile
 	}
@@ -107,9 +107,6 @@ func (p *Layout) Launch() (Launch, error) {
 	u, err := p.show(context.Background())
 	if err != nil {
 		return Launch{}, err
-	}
-	if p.fromFiles && u.hasSpecifier() {
-		return Launch{}, errors.New("the settings of keelson.service are unknown, because they have a specifier")
 	}
 	l := Launch{layout: p, env: variables{}}
 	if l.Args, err = u.arguments(); err != nil {

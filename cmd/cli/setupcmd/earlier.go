@@ -32,6 +32,8 @@ type earlierRun struct {
 	exists, finished bool
 	// enrolled is set if the directory of the certificates is complete.
 	enrolled bool
+	// lost is set in place of finished if keelson.yaml has outlasted that directory, and this run replaces it: see lostdisk.go.
+	lost bool
 }
 
 func (s *setup) draftFile() string { return s.place.ConfigFile + ".unfinished" }
@@ -64,8 +66,10 @@ func (s *setup) findEarlierRun(ctx context.Context) error {
 	}
 	var err error
 	switch s.keys, err = pki.Open(s.place.PKIDir, s.p.Machine); {
+	case errors.Is(err, pki.ErrNotSetUp) && s.earlier.finished && s.onlyRestores:
+		s.earlier.finished, s.earlier.lost = false, true
 	case errors.Is(err, pki.ErrNotSetUp) && s.earlier.finished:
-		return fmt.Errorf("%s exists, and is never overwritten, but %s has no certificates for it. %s", s.place.ConfigFile, s.place.PKIDir, s.fromScratch(ctx))
+		return s.refuseWithoutKeys(ctx)
 	case errors.Is(err, pki.ErrNotSetUp):
 	case err != nil:
 		return fmt.Errorf("%w\n%s", err, s.fromScratch(ctx))
@@ -75,6 +79,10 @@ func (s *setup) findEarlierRun(ctx context.Context) error {
 		s.earlier.enrolled = true
 	}
 	return nil
+}
+
+func (s *setup) refuseWithoutKeys(ctx context.Context) error {
+	return fmt.Errorf("%s exists, and is never overwritten, but %s has no certificates for it. %s", s.place.ConfigFile, s.place.PKIDir, s.fromScratch(ctx))
 }
 
 // refuseOther is the error for a run that would write another text than the earlier one.

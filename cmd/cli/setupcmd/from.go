@@ -211,7 +211,7 @@ func (c *initCommand) member() config.Options {
 
 func (c *initCommand) target() restore.Target {
 	o := c.member()
-	o.DataDir = c.opts.DataDir
+	o.DataDir, o.WALDir = c.opts.DataDir, c.opts.WALDir
 	if c.opts.Datastore != "" {
 		o.DataDir = ""
 		o.Datastore, o.DatastoreName = c.opts.Datastore, c.opts.DatastoreName
@@ -339,7 +339,7 @@ func (c *initCommand) reportNoCopy(ctx context.Context) error {
 
 // hasCopy reports whether an unfinished run has written the data.
 func (c *initCommand) hasCopy(ctx context.Context) (bool, error) {
-	if !c.earlier.exists {
+	if !c.earlier.exists || c.earlier.lost {
 		return false, nil
 	}
 	return restore.Target{Flags: &c.opts, Logger: slog.New(slog.DiscardHandler)}.HasData(ctx)

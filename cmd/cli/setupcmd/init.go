@@ -53,6 +53,7 @@ Keep a copy of /var/lib/keelson/pki/ca-and-key.pem (the CA and its private key) 
 are lost, give the old --backup-to, and give that copy as --ca. The clients' certificates then stay valid.
 
 If a server that is set up has lost its data, it waits. 'keelson init --empty', without other settings, lets it begin an empty store.
+If it has lost its keys too, 'keelson init --from BACKUP', without other settings, restores it and keeps keelson.yaml.
 
 Add more machines with 'keelson join'. If the data is in Postgres, run 'keelson init' on each machine instead, with the same
 --datastore and --ca. If all those machines and the CA are lost, leave --ca out: the command then offers to create a new CA.`,
@@ -112,6 +113,7 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 	if err := c.checkFlags(p); err != nil {
 		return err
 	}
+	c.flags.onlyRestores = onlyRestores(p.Flags)
 	if c.setup, err = begin(ctx, p, c.tools, c.flags); err != nil {
 		return err
 	}
@@ -122,7 +124,11 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 	if c.empty && c.caFile == "" && !c.earlier.finished {
 		return command.UsageError("--empty needs --ca, or a machine that is set up")
 	}
-	if err := c.plan(ctx); err != nil {
+	plan, write := c.plan, c.write
+	if c.earlier.lost {
+		plan, write = c.keepSettings, c.writeLostFiles
+	}
+	if err := plan(ctx); err != nil {
 		return err
 	}
 	if err := c.check(ctx); err != nil {
@@ -139,7 +145,7 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 		return c.preview(c.result(), "")
 	}
 	if !c.earlier.finished {
-		err = c.write(ctx)
+		err = write(ctx)
 	} else if c.empty {
 		_, err = c.allowEmpty(ctx)
 	}
@@ -270,11 +276,10 @@ func (c *initCommand) plan(ctx context.Context) (err error) {
 	if err := c.describeBucket(ctx); err != nil {
 		return err
 	}
-	c.founder = pki.Founder{Dir: c.place.PKIDir, Self: c.self, Machine: c.p.Machine}
+	if err := c.planFounder(); err != nil {
+		return err
+	}
 	if c.caFile != "" {
-		if c.founder.CA, err = pki.ReadCA(c.caFile); err != nil {
-			return fmt.Errorf("--ca: %w", err)
-		}
 		if c.caFile, err = filepath.Abs(c.caFile); err != nil {
 			return err
 		}
@@ -287,6 +292,17 @@ func (c *initCommand) plan(ctx context.Context) (err error) {
 		c.file.lines = append(c.file.lines, fixed(limitsHeading+strings.TrimSuffix(kept, "\n")))
 	}
 	return c.loadSettings()
+}
+
+func (c *initCommand) planFounder() (err error) {
+	c.founder = pki.Founder{Dir: c.place.PKIDir, Self: c.self, Machine: c.p.Machine}
+	if c.caFile == "" {
+		return nil
+	}
+	if c.founder.CA, err = pki.ReadCA(c.caFile); err != nil {
+		return fmt.Errorf("--ca: %w", err)
+	}
+	return nil
 }
 
 func (c *initCommand) describeBackup() error {
@@ -377,7 +393,7 @@ func (c *initCommand) ending() ending {
 	if c.restores {
 		e.before += "Its data comes from " + c.backupPlace().String() + ".\n"
 	}
-	if c.founder.ReplaceCA {
+	if c.founder.ReplaceCA || c.earlier.lost && c.founder.CA == nil {
 		e.before += "The store has a new CA. Each client needs a new certificate, and the new ca.crt.\n"
 	}
 	if c.opts.StandbyOf != "" {

@@ -27,7 +27,7 @@ import (
 
 // check changes nothing.
 func (c *initCommand) check(ctx context.Context) (err error) {
-	if text := c.file.text(c.place.SettingsDir); c.earlier.exists && c.earlier.text != text {
+	if text := c.file.text(c.place.SettingsDir); c.earlier.exists && !c.earlier.lost && c.earlier.text != text {
 		return c.refuseOther(ctx, text)
 	}
 	if err := c.checkSecrets(); err != nil || c.earlier.finished {

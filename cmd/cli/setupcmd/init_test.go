@@ -71,12 +71,11 @@ func TestInitRefusals(t *testing.T) {
 			m.t.Cleanup(func() { l.Close() })
 			return nil
 		}, 1, "is in use"},
-		"hidden":    {func(m *machine) []string { return []string{"--backup-to", m.path("home/a/b")} }, 1, "sandbox hides /home"},
-		"read-only": {func(m *machine) []string { return []string{"--witness", m.path("etc/w")} }, 1, "/etc is read-only"},
+		"private tmp": {func(m *machine) []string { return []string{"--backup-to", m.path("var/tmp/b")} }, 1, "files in /var/tmp do not last"},
 		"link": {func(m *machine) []string {
-			assert.OK(m.t, os.Symlink(filepath.Dir(write(m.t, m.path("root/x"), "")), m.path("link")))
+			assert.OK(m.t, os.Symlink(filepath.Dir(write(m.t, m.path("tmp/x"), "")), m.path("link")))
 			return []string{"--backup-to", m.path("link/b")}
-		}, 1, "sandbox hides /root"},
+		}, 1, "files in /tmp do not last"},
 		"source":   {func(m *machine) []string { return []string{"--from", write(m.t, m.path("x.db"), "junk")} }, 1, "--from"},
 		"ca":       {func(m *machine) []string { return []string{"--ca", write(m.t, m.path("ca.pem"), "junk")} }, 1, "--ca"},
 		"empty":    {func(*machine) []string { return []string{"--backup-to="} }, 2, "must not be empty"},

@@ -161,9 +161,6 @@ func TestStatusSeesTheUnit(t *testing.T) {
 	write(t, file, "ETCD_DATA_DIR=/elsewhere\n")
 	a.status().want(t, 1, "would not find the server's settings", "Correct "+file)
 	write(t, file, intact)
-	a.systemd.Unit["ReadWritePaths"] = "-/optional /missing"
-	a.status().want(t, 1, "has /missing, which does not exist")
-	delete(a.systemd.Unit, "ReadWritePaths")
 	a.systemd.Unit["UnitFileState"] = "disabled"
 	a.status().want(t, 1, "systemctl enable keelson")
 	a.systemd.Unit["UnitFileState"], a.systemd.Unit["LoadState"] = "masked", "masked"
@@ -207,7 +204,7 @@ func TestStoppedServiceWithoutItsKeys(t *testing.T) {
 	a.wantGreeting()
 	stop(remedy.Step{}, "")
 	assert.OK(t, os.RemoveAll(a.state+"/pki"))
-	a.run("status", "--local").want(t, 1, "a copy of the whole directory", "keelson join TOKEN", "this is the only machine")
+	a.run("status", "--local", "-w", "json").want(t, 1, "a copy of the whole directory", "keelson join TOKEN", "this is the only machine")
 }
 
 func TestSpareTestsWhatALeaderNeeds(t *testing.T) {
@@ -234,6 +231,7 @@ func TestSpareTestsWhatALeaderNeeds(t *testing.T) {
 
 	other, err := net.Listen("tcp", b.address)
 	assert.OK(t, err)
-	a.followShown(a.call("status", "-w", "json").want(t, 1, "could not become a member"), 0, operator.Hands{remedy.ActionStopOther: func(remedy.Step, string) { other.Close() }})
+	a.status().want(t, 1, "could not become a member: cannot bind "+b.address, "ss -ltnp")
+	other.Close()
 	a.client("status")
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"syscall"
 	"time"
@@ -94,17 +93,9 @@ func (s *setup) checkShared(ctx context.Context, p place) error {
 func (s *setup) checkDir(ctx context.Context, p place) error {
 	const elsewhere = "Use a directory elsewhere, such as in /mnt, /srv or /var/backups"
 	path := p.at.Dir()
-	inMemory := disk.PathWithin(path, filepath.Join(s.p.Root, "dev")) || disk.PathWithin(path, filepath.Join(s.p.Root, "proc"))
-	switch b := s.sandbox.BarrierTo(path); {
-	case s.place.UnderSystemd && inMemory:
-		return errors.New("it is not on a disk. " + elsewhere)
-	case b == nil:
-	case b.Hides:
-		return fmt.Errorf("the service's sandbox hides %s. %s", b.Dir, elsewhere)
-	case b.Dir == "/":
-		return fmt.Errorf("the unit's %s makes it read-only. Add ReadWritePaths=-%s to the unit", b.Setting, path)
-	default:
-		return fmt.Errorf("%s is read-only in the service's sandbox. %s", b.Dir, elsewhere)
+	// The service's first start shows most faults of a directory. In these, writes succeed and are lost later: the unit has PrivateTmp.
+	if dir := s.systemDirOf(path, "/tmp", "/var/tmp", "/dev", "/proc"); dir != "" {
+		return fmt.Errorf("files in %s do not last. %s", dir, elsewhere)
 	}
 	if disk.PathWithin(path, s.place.DataDir) || disk.PathWithin(path, s.place.PKIDir) {
 		return errors.New("it is inside one of the server's own directories. " + elsewhere)

@@ -28,7 +28,7 @@ func TestDirectoryInMemoryIsRefused(t *testing.T) {
 	root := t.TempDir() + "/"
 	s := setup{p: &command.Program{Root: root}, place: &installed.Layout{UnderSystemd: true}}
 	for _, dir := range []string{"dev/shm/backup", "proc/backup"} {
-		if err := s.checkDir(t.Context(), place{at: destination.Dir(root + dir)}); err == nil || !strings.Contains(err.Error(), "not on a disk") {
+		if err := s.checkDir(t.Context(), place{at: destination.Dir(root + dir)}); err == nil || !strings.Contains(err.Error(), "do not last") {
 			t.Errorf("/%s: got the error %v", dir, err)
 		}
 	}

@@ -139,7 +139,7 @@ func (s *setup) shareFile(key, path string) (located, error) {
 		return nil, fmt.Errorf("%s: %w", key, err)
 	}
 	if target := filepath.Join(s.place.SettingsDir, secretNames[key]); target != path {
-		s.p.Note(fmt.Sprintf("The service cannot read %s, so it gets a copy: %s.", path, target))
+		s.p.Note(fmt.Sprintf("The service may be unable to read %s, so it gets a copy: %s.", path, target))
 	}
 	return s.addSecret(key, content), nil
 }

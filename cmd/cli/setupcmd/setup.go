@@ -50,6 +50,8 @@ type Tools struct {
 type machineFlags struct {
 	dir, address, name string
 	dryRun             bool
+	// onlyRestores is set for keelson init with --from or --ca, and without a flag for a setting.
+	onlyRestores bool
 }
 
 func (m *machineFlags) define(f *command.Flags, usualAddress string) {
@@ -70,7 +72,6 @@ type setup struct {
 	place   *installed.Layout
 	launch  installed.Launch // before this run has changed it
 	service account
-	sandbox installed.Sandbox
 	self    pki.Self
 	at      address
 
@@ -110,7 +111,6 @@ func begin(ctx context.Context, p *command.Program, tools Tools, flags machineFl
 	if me := os.Geteuid(); me != 0 && me != s.service.uid {
 		return nil, fmt.Errorf("the server will run as %v, so only root can set it up: use sudo, or give --dir with a directory of your own", s.service)
 	}
-	s.sandbox = s.place.Sandbox(ctx)
 	warnOfVariables(p)
 	if err := installed.CheckLinks(s.place.DataDir, s.place.PKIDir); err != nil {
 		return nil, err
@@ -244,7 +244,7 @@ func (s *setup) serviceCanRead(path string) bool {
 	if err != nil || !info.Mode().IsRegular() || disk.PathWithin(path, "/dev") || disk.PathWithin(path, "/proc") {
 		return false
 	}
-	if b := s.sandbox.BarrierTo(path); b != nil && b.Hides {
+	if s.systemDirOf(path, "/tmp", "/var/tmp", "/home", "/root", "/run/user") != "" { // the package's unit hides these, and a copy does no harm
 		return false
 	}
 	return s.service.act(func() error {
@@ -254,6 +254,17 @@ func (s *setup) serviceCanRead(path string) bool {
 		}
 		return f.Close()
 	}) == nil
+}
+
+// systemDirOf returns the one of these directories in which a path lies, or "". It always returns "" with --dir.
+func (s *setup) systemDirOf(path string, dirs ...string) string {
+	for _, dir := range dirs {
+		inRoot := filepath.Join(s.p.Root, dir)
+		if s.place.UnderSystemd && (disk.PathWithin(path, inRoot) || disk.PathWithin(disk.ResolvePath(path), inRoot)) {
+			return dir
+		}
+	}
+	return ""
 }
 
 // The code below makes the changes. It writes a draft of the settings, points keelson.env at the missing keelson.yaml, and gives the draft
@@ -322,7 +333,7 @@ func (s *setup) pointService() (err error) {
 		"ETCD_CONFIG_FILE=" + path + "\n" +
 		"# keelson.yaml has these two, which the unit sets.\n" +
 		"ETCD_NAME=\nETCD_DATA_DIR=\n"
-	readable := func(f *os.File) error { return errors.Join(f.Chown(-1, s.service.gid), f.Chmod(0o640)) } // the server tests its next start
+	readable := func(f *os.File) error { return errors.Join(f.Chown(-1, s.service.gid), f.Chmod(0o640)) } // the service's user may run commands too
 	if err := replace(s.place.EnvFile, []byte(text), readable); err != nil {
 		return err
 	}

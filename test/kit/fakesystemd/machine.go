@@ -20,7 +20,7 @@ const Hostname = "machine"
 
 // Machine has the unit of the package. Set its fields only while no command runs.
 type Machine struct {
-	// Root has an empty etc/keelson, an empty var/lib, and a stand-in for the binary.
+	// Root has an empty etc/keelson, and an empty var/lib.
 	Root string
 	// Unit has the properties that "systemctl show" prints, beside the state.
 	Unit map[string]string
@@ -39,13 +39,10 @@ type Machine struct {
 // New returns a machine whose service is stopped. serve is the service: it returns its exit code when ctx ends.
 func New(t testing.TB, serve func(ctx context.Context, args, environ []string) int) *Machine {
 	m := &Machine{Root: t.TempDir(), serve: serve, state: "inactive"}
-	for _, dir := range []string{"etc/keelson", "var/lib", "usr/bin"} {
+	for _, dir := range []string{"etc/keelson", "var/lib"} {
 		if err := os.MkdirAll(filepath.Join(m.Root, dir), 0o755); err != nil {
 			t.Fatal(err)
 		}
-	}
-	if err := os.WriteFile(m.Root+"/usr/bin/keelson", nil, 0o755); err != nil {
-		t.Fatal(err)
 	}
 	m.Unit = map[string]string{
 		"LoadState":        "loaded",
@@ -53,9 +50,6 @@ func New(t testing.TB, serve func(ctx context.Context, args, environ []string) i
 		"Group":            strconv.Itoa(os.Getegid()),
 		"Environment":      "ETCD_NAME=" + Hostname + " ETCD_DATA_DIR=" + m.Root + "/var/lib/keelson/data",
 		"EnvironmentFiles": m.Root + "/etc/keelson/keelson.env (ignore_errors=yes)",
-		"ProtectHome":      "yes",
-		"ProtectSystem":    "full",
-		"PrivateTmp":       "yes",
 	}
 	m.SetExecStart("/usr/bin/keelson")
 	t.Cleanup(m.stop)
