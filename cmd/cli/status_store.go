@@ -168,7 +168,8 @@ func (s *storeStatus) addBackup(kind string, overviews []*usagepb.OverviewRespon
 	b := backupStatus{Kind: kind}
 	for _, o := range overviews {
 		last := of(o).GetLastUnixMs()
-		age := max(o.GetResponder().GetNowUnixMs()-last, 0) / time.Second.Milliseconds()
+		// No backup has the relaxed writes that the disk lacks.
+		age := max(o.GetResponder().GetNowUnixMs()-last, o.GetSyncMode().GetUnsyncedMs(), 0) / time.Second.Milliseconds()
 		if last > 0 && (b.AgeSeconds == nil || age < *b.AgeSeconds) {
 			b.AgeSeconds = &age
 		}

@@ -11,7 +11,6 @@ import (
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
-	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 // pair has two members, and the share with their witness.
@@ -85,7 +84,7 @@ var _ = bringsAbout(condition.NoFailover, func(t *testing.T) situation {
 
 var _ = bringsAbout(condition.WitnessFailing, func(t *testing.T) situation {
 	p := wholePair(t)
-	return situation{server: p.first, way: 1, hands: operator.Hands{remedy.ActionPutBack: operator.Only(t, filepath.Join(p.share, "witness"), p.loseShare(t))}}
+	return situation{server: p.first, byHand: p.loseShare(t)}
 })
 
 var _ = bringsAbout(condition.AwaitsPartner, func(t *testing.T) situation {

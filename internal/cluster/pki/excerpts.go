@@ -293,8 +293,7 @@ func (k *Keeper) backupFails(err error) condition.Condition {
 	c := condition.Condition{Name: condition.BackupFailing}
 	if damaged, ok := errors.AsType[*damagedExcerpt](err); ok {
 		c.Text = "the list of revoked certificates in the backup cannot be used: " + err.Error()
-		c.Plan = remedy.If("you have an intact copy", remedy.PutBack(damaged.file)).
-			OrIf("you have none", remedy.MoveAway(damaged.file)).Losing("any revocations that only this file has")
+		c.Plan = remedy.If("you have an intact copy", remedy.PutBack(damaged.file)).OrIf("you have none", remedy.MoveAway(damaged.file))
 		return c
 	}
 	c.Text, c.Plan = "the backup's destination cannot be used: "+err.Error(), diagnose.Place(k.o.Backup.String(), err)

@@ -247,7 +247,7 @@ func summaryOf(answers []*answer) Summary {
 		for _, b := range []*usagepb.BackupState{o.GetScheduledBackup(), o.GetContinuousBackup()} {
 			s.BackupConfigured = s.BackupConfigured || b != nil
 			if at := b.GetLastUnixMs(); at > 0 {
-				least(&s.BackupAgeSeconds, a.age(at))
+				least(&s.BackupAgeSeconds, max(a.age(at), seconds(o.GetSyncMode().GetUnsyncedMs()))) // a backup follows the disk
 			}
 		}
 	}
