@@ -9,8 +9,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"time"
 
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
@@ -45,7 +48,8 @@ func id(path string) string {
 type MountPoint struct {
 	// Device identifies the file system. Unlike the device of a file, it is the same for all subvolumes of btrfs and all of an overlay.
 	Device string
-	Point  string
+	// Root is the folder of that file system which appears at Point. It is "/" unless the mount is a bind mount or a subvolume.
+	Root, Point string
 }
 
 // MountTable says what is mounted, and what should be.
@@ -66,7 +70,7 @@ func ReadMountTable() MountTable {
 // NewMountTable returns the table for the kernel's mounts and the text of /etc/fstab.
 func NewMountTable(mounted []*mountinfo.Info, fstab string) (t MountTable) {
 	for _, m := range mounted {
-		t.Mounts = append(t.Mounts, MountPoint{Device: fmt.Sprintf("%d:%d", m.Major, m.Minor), Point: m.Mountpoint})
+		t.Mounts = append(t.Mounts, MountPoint{Device: fmt.Sprintf("%d:%d", m.Major, m.Minor), Root: m.Root, Point: m.Mountpoint})
 	}
 	for line := range strings.Lines(fstab) {
 		if f := strings.Fields(line); len(f) > 2 && !strings.HasPrefix(f[0], "#") && filepath.IsAbs(f[1]) {
@@ -94,6 +98,11 @@ func (t MountTable) Of(path string) (found MountPoint) {
 	return found
 }
 
+// Has reports whether something is mounted at a point.
+func (t MountTable) Has(point string) bool {
+	return slices.ContainsFunc(t.Mounts, func(m MountPoint) bool { return m.Point == point })
+}
+
 // PathWithin reports whether a clean, absolute path is dir or lies below it.
 func PathWithin(path, dir string) bool { return dir == "/" || strings.HasPrefix(path+"/", dir+"/") }
 
@@ -109,6 +118,32 @@ func ResolvePath(path string) string {
 		return filepath.Join(ResolvePath(parent), filepath.Base(path))
 	}
 	return path
+}
+
+// resolving has the paths for which a call of ResolvePathBriefly still waits. So a share that hangs holds only one thread for each.
+var resolving sync.Map
+
+// ResolvePathBriefly is like Resolve, but returns the path as it is if the file system does not respond within a second.
+func ResolvePathBriefly(path string) string {
+	type attempt struct {
+		done     chan struct{}
+		resolved string
+	}
+	found, running := resolving.LoadOrStore(path, &attempt{done: make(chan struct{})})
+	a := found.(*attempt)
+	if !running {
+		go func() {
+			a.resolved = ResolvePath(path)
+			resolving.Delete(path)
+			close(a.done)
+		}()
+	}
+	select {
+	case <-a.done:
+		return a.resolved
+	case <-time.After(time.Second):
+		return filepath.Clean(path)
+	}
 }
 
 // NearestExisting returns an absolute path, or its nearest parent that is not missing.
