@@ -268,12 +268,15 @@ type versionCommand struct{}
 func (versionCommand) Define(f *command.Flags) { f.Output("one object") }
 
 func (versionCommand) Run(_ context.Context, p *command.Program, _ []string) error {
-	if !p.WantsJSON() {
+	switch {
+	case p.WantsJSON():
+		return display.WriteJSON(p.Stdout, map[string]string{
+			"keelson": version(), "etcd": config.EtcdVersion(), "commit": commit(), "go": runtime.Version(), "os": runtime.GOOS, "arch": runtime.GOARCH,
+		})
+	case strings.HasPrefix(p.Name, "etcd"): // a script for etcd may parse the first line
 		return config.Version(p.Stdout, build())
 	}
-	return display.WriteJSON(p.Stdout, map[string]string{
-		"keelson": version(), "etcd": config.EtcdVersion(), "commit": commit(), "go": runtime.Version(), "os": runtime.GOOS, "arch": runtime.GOARCH,
-	})
+	return config.OwnVersion(p.Stdout, build())
 }
 
 func build() config.Build { return config.Build{Version: version(), Commit: commit()} }

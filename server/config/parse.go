@@ -342,7 +342,19 @@ func EtcdVersion() string { return version.Version }
 
 // Version writes the lines of "etcd --version", which scripts parse, and then a line with Keelson's version.
 func Version(w io.Writer, b Build) error {
-	_, err := fmt.Fprintf(w, "etcd Version: %s\nGit SHA: %s\nGo Version: %s\nGo OS/Arch: %s/%s\nKeelson Version: %s\n",
-		EtcdVersion(), cmp.Or(b.Commit, "unknown"), runtime.Version(), runtime.GOOS, runtime.GOARCH, b.Version)
+	_, err := io.WriteString(w, b.etcdLines()+b.ownLine())
 	return err
+}
+
+// OwnVersion is like Version, but begins with Keelson's version.
+func OwnVersion(w io.Writer, b Build) error {
+	_, err := io.WriteString(w, b.ownLine()+b.etcdLines())
+	return err
+}
+
+func (b Build) ownLine() string { return "Keelson Version: " + b.Version + "\n" }
+
+func (b Build) etcdLines() string {
+	return fmt.Sprintf("etcd Version: %s\nGit SHA: %s\nGo Version: %s\nGo OS/Arch: %s/%s\n",
+		EtcdVersion(), cmp.Or(b.Commit, "unknown"), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
