@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 
@@ -17,8 +18,10 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/destination"
+	"github.com/keelson-io/keelson/internal/status/survey"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // Join returns "keelson join".
@@ -41,7 +44,8 @@ when the other fails. Otherwise, a machine that would make the number of members
 more machine joins.
 
 A machine that joins under the name of a lost member replaces that member. If that name is only the host name, and the member has
-been down for less than five minutes, the command asks first. Without a terminal it then refuses: give --name.
+been down for less than five minutes, the command asks first. Without a terminal it then refuses: give --name. Under a new name,
+the machine replaces nobody. The command names each machine that does not respond, and prints the line that evicts it.
 
 If the backup or the witness is a directory, first mount it on this machine, at the same path as on the members. The command never
 overwrites data or settings. If it is interrupted, run it again with the same flags. A dry run does not use up the token, so it
@@ -101,20 +105,57 @@ func (c *joinCommand) Run(ctx context.Context, p *command.Program, args []string
 	}
 	if c.dryRun {
 		c.file.comment("A dry run cannot show these settings, because fetching them uses up the token.")
-		return c.preview(c.resultWith(outlook), c.describe(outlook))
+		return c.preview(c.resultWith(outlook), c.describe(outlook, nil))
 	}
 	if outlook, err = c.write(ctx); err != nil {
 		return err
 	}
-	return c.finish(ctx, c.ending(c.resultWith(outlook), outlook, c.self.Name+" has joined the cluster.\n"))
+	if c.keys, err = pki.Open(c.place.PKIDir, p.Machine); err != nil {
+		return err
+	}
+	return c.finish(ctx, c.ending(ctx, c.resultWith(outlook), outlook, c.self.Name+" has joined the cluster.\n"))
 }
 
-func (c *joinCommand) ending(r result, o pki.Outlook, first string) ending {
-	e := ending{result: r, before: first + c.describe(o)}
-	if o.Votes {
-		e.voters = c.sizeFor(o.Machines)
+// ending says what the enrolled machine is, and what is left to do. The outlook assumes that all machines run, so ending asks them.
+func (c *joinCommand) ending(ctx context.Context, r result, o pki.Outlook, first string) ending {
+	silent, size := c.keys.Silent(ctx), c.sizeFor(o.Machines)
+	var absentVoters, awaited []string
+	for _, m := range silent {
+		if c.keys.Peers().Rank(m.Name) < size {
+			absentVoters = append(absentVoters, m.Name)
+		}
+	}
+	if o.Votes && !c.keys.Replaces() && len(absentVoters) > 0 {
+		awaited = c.growthAwaits(ctx, absentVoters)
+	}
+	e := ending{result: r, before: first + c.describe(o, awaited), after: c.describeSilent(silent), joined: true, incomplete: len(silent) > 0}
+	if *e.Votes = o.Votes && len(awaited) == 0; *e.Votes {
+		e.voters = size - len(absentVoters)
 	}
 	return e
+}
+
+// growthAwaits returns those of the absent machines that keep this one from voting. A cluster grows only if each future voter is a
+// member or runs (selfmanage.MachineList.Resize). A lost machine is no member after a recovery, or if it was a spare.
+func (c *joinCommand) growthAwaits(ctx context.Context, absent []string) []string {
+	p := survey.OfMachines(ctx, c.keys)
+	isMember := func(name string) bool {
+		m := p.Named(name)
+		return m != nil && m.ID != 0
+	}
+	if len(p.Overviews) == 0 || isMember(c.self.Name) { // only an overview lists the members
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(absent), isMember)
+}
+
+// describeSilent returns a paragraph about the machines that do not respond, or "". Only the operator knows whether one is lost.
+func (c *joinCommand) describeSilent(silent []pki.Answer) (text string) {
+	for _, m := range silent {
+		text += fmt.Sprintf("\n%s does not respond: %v\nIt keeps its place in the cluster. If it is lost for good, and no machine will join under its name, run:\n  %s\n",
+			m.Name, m.Err, remedy.Keelson(c.place.Dir(), "member", "evict", m.Name))
+	}
+	return text
 }
 
 // sizeFor returns how many of the machines vote.
@@ -175,11 +216,7 @@ func (c *joinCommand) plan(ctx context.Context, token trust.Token) error {
 const sharedComment = "The settings that all members share. keelson join got them with the invitation "
 
 // repeat is for a machine that an earlier run has enrolled. That needs no member, and no valid token.
-func (c *joinCommand) repeat(ctx context.Context) error {
-	dir, err := pki.Open(c.place.PKIDir, c.p.Machine)
-	if err != nil {
-		return err
-	}
+func (c *joinCommand) repeat(ctx context.Context) (err error) {
 	path := c.place.ConfigFile
 	if !c.earlier.finished {
 		path = c.draftFile()
@@ -187,7 +224,7 @@ func (c *joinCommand) repeat(ctx context.Context) error {
 	if c.opts, _, err = config.Load(config.Input{Args: []string{"--config-file", path}, Machine: c.p.Machine}); err != nil {
 		return err
 	}
-	peers := dir.Peers()
+	peers := c.keys.Peers()
 	outlook := pki.Outlook{Votes: peers.Rank(c.self.Name) < c.sizeFor(len(peers)), Machines: len(peers)}
 	r := c.resultWith(outlook)
 	r.Settings, r.Replaces = "", nil // somebody may have put a secret into the file
@@ -199,7 +236,7 @@ func (c *joinCommand) repeat(ctx context.Context) error {
 			return err
 		}
 	}
-	return c.finish(ctx, c.ending(r, outlook, c.self.Name+" has joined the cluster already.\n"))
+	return c.finish(ctx, c.ending(ctx, r, outlook, c.self.Name+" has joined the cluster already.\n"))
 }
 
 func (c *joinCommand) write(ctx context.Context) (none pki.Outlook, _ error) {
@@ -288,15 +325,17 @@ func (c *joinCommand) resultWith(o pki.Outlook) result {
 	return r
 }
 
-// describe says what becomes of the machine.
-func (c *joinCommand) describe(o pki.Outlook) (text string) {
+// describe says what becomes of the machine. awaited is the result of growthAwaits.
+func (c *joinCommand) describe(o pki.Outlook, awaited []string) (text string) {
 	if o.Replaces {
 		text = "It replaces the lost member " + c.self.Name + ", whose old keys are then no longer valid.\n"
 	}
 	switch {
 	case !o.Votes:
-		return text + fmt.Sprintf("It waits without a vote, data or a client port until another machine joins. A cluster of %d would tolerate no more "+
-			"failures than a cluster of %d.\n", o.Machines, o.Machines-1)
+		return text + fmt.Sprintf("It is a spare: it waits without a vote, data or a client port until another machine joins, or it takes the place of "+
+			"an evicted one. A cluster of %d would tolerate no more failures than a cluster of %d.\n", o.Machines, o.Machines-1)
+	case len(awaited) > 0:
+		return text + "It is a spare for now, without a vote, data or a client port. The cluster does not grow without " + remedy.List(awaited) + ".\n"
 	case o.Machines == 2:
 		return text + "It is a voting member, and forms a pair with the other machine. The witness lets either one take over.\n"
 	}

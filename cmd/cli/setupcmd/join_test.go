@@ -3,6 +3,7 @@ package setupcmd_test
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -117,4 +118,74 @@ func TestJoinOnAMember(t *testing.T) {
 	assert.OK(t, os.Remove(a.settings+"/keelson.yaml"))
 	harmless(a.init(), "keelson.yaml back")
 	inDir(t, "c").join(token).want(t, 0) // the token was not used up
+}
+
+// threeMachines returns a cluster whose machines have the package.
+func threeMachines(t *testing.T) (a, b, c *machine) {
+	a, b, c = withPackage(t, "a"), withPackage(t, "b"), withPackage(t, "c")
+	a.init().want(t, 0)
+	a.client("put", "greeting", "hello")
+	b.join(a.invite()).want(t, 0)
+	if out := c.join(a.invite()).want(t, 0, "voting member").stdout; strings.Contains(out, "evict") {
+		t.Errorf("all machines run, but the output is:\n%s", out)
+	}
+	return a, b, c
+}
+
+func (m *machine) lose() {
+	_, err := m.systemd.Systemctl(m.t.Context(), "stop")
+	assert.OK(m.t, err)
+}
+
+// evictAsPrinted runs the line that a join has printed for a lost machine.
+func (m *machine) evictAsPrinted(joined output, name string) {
+	m.t.Helper()
+	line := regexp.MustCompile(`(?m)^ +keelson (member evict ` + name + `\b.*)$`).FindStringSubmatch(joined.stdout)
+	if line == nil {
+		m.t.Fatalf("no line evicts %s:\n%s", name, joined.stdout)
+	}
+	m.insist(func() output { return m.run(append(strings.Fields(line[1]), "--yes")...) })
+}
+
+func TestJoinNamesTheLostMachine(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	a, _, c := threeMachines(t)
+	c.lose()
+	d := inDir(t, "d")
+	token := a.invite()
+	d.join(token).want(t, 0, "It is a spare", "c does not respond")
+	d.serve()
+	d.evictAsPrinted(d.join(token).want(t, 0, "already", "It is a spare"), "c")
+	d.wantGreeting()
+	a.client("status")
+}
+
+func TestJoinAfterARecovery(t *testing.T) {
+	slow.Test(t)
+	t.Parallel()
+	recovered := func(t *testing.T) *machine {
+		t.Parallel()
+		a, b, c := threeMachines(t)
+		b.lose()
+		c.lose()
+		a.insist(func() output { return a.run("member", "recover", "--yes", "--data-dir="+a.state+"/data") })
+		return a
+	}
+	t.Run("an old name", func(t *testing.T) {
+		a, b := recovered(t), withPackage(t, "b")
+		b.join(a.invite()).want(t, 0, "It is a voting member", "c does not respond", "keelson member evict c")
+		b.wantGreeting()
+	})
+	// Five machines would all vote, but the cluster does not grow while two of them are gone.
+	t.Run("new names", func(t *testing.T) {
+		a, d, e := recovered(t), withPackage(t, "d"), withPackage(t, "e")
+		d.join(a.invite()).want(t, 0, "It is a spare", "b does not respond", "c does not respond")
+		joined := e.join(a.invite()).want(t, 0, "It is a spare")
+		e.evictAsPrinted(joined, "b")
+		e.evictAsPrinted(joined, "c")
+		d.wantGreeting()
+		e.wantGreeting()
+		a.client("status")
+	})
 }

@@ -77,6 +77,10 @@ type ending struct {
 	voters int
 	// oldStore is set if the store was there before this run, and the flags name no source of data.
 	oldStore bool
+	// joined is set by join. Its work is done when the server has its role, even if the cluster is not well.
+	joined bool
+	// incomplete is set if other machines do not respond, so it is of no use to wait until the status is well.
+	incomplete bool
 }
 
 // finish starts the service, waits for it, and prints the result.
@@ -93,7 +97,7 @@ func (s *setup) finish(ctx context.Context, e ending) error {
 	began := time.Now()
 	err := s.start(ctx)
 	if err == nil {
-		err = s.await(ctx, began, e.voters)
+		err = s.await(ctx, began, e)
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nThe settings and certificates are complete. The same command starts the server again, and waits for it", err)
@@ -102,10 +106,13 @@ func (s *setup) finish(ctx context.Context, e ending) error {
 		return s.p.Result(e.result, e.before+e.after)
 	}
 	text, err := s.status(ctx, s.p.Flags.Format)
-	if text == "" {
+	switch {
+	case text == "":
 		return err
-	}
-	if err != nil {
+	case err != nil && e.joined:
+		e.after += "\nThis machine has joined, but the cluster is not healthy yet. To see it again, run: keelson status --local\n"
+		err = nil
+	case err != nil:
 		e.after += "\nThe server is set up, but it is not healthy yet. To see it again, run: keelson status --local\n"
 	}
 	e.Status = json.RawMessage(text)
@@ -174,8 +181,8 @@ func (j *statusJSON) voters() (names []string) {
 }
 
 // await returns when the status is well, or when waiting longer is of no use. A spare only has to start.
-func (s *setup) await(ctx context.Context, began time.Time, voters int) error {
-	spare := voters == 0
+func (s *setup) await(ctx context.Context, began time.Time, e ending) error {
+	spare := e.voters == 0
 	defer s.p.Progress().Clear()
 	s.p.Progress().Set("waiting for the server")
 	var told []string
@@ -198,7 +205,7 @@ func (s *setup) await(ctx context.Context, began time.Time, voters int) error {
 			_ = json.Unmarshal([]byte(text), &status)
 		}
 		switch votes := slices.Contains(status.voters(), s.self.Name); {
-		case votes && status.Well && len(status.voters()) >= voters:
+		case votes && (status.Well || e.incomplete) && len(status.voters()) >= e.voters:
 			return nil
 		case votes && !voting:
 			voting, deadline = true, time.Now().Add(settleTime)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/machine"
@@ -187,6 +188,30 @@ func (d *Dir) ServerRuns(ctx context.Context) bool { return d.answers(ctx, d.rec
 // Others returns the names of the other active machines.
 func (d *Dir) Others() []string {
 	return namesOf(slices.DeleteFunc(d.record.Staying(), func(m trust.Machine) bool { return m.ID() == d.keyID }))
+}
+
+// Replaces reports whether this machine has taken the place of one with its name.
+func (d *Dir) Replaces() bool {
+	own := d.record.Machines[d.keyID]
+	return own.Place != own.Number
+}
+
+// Silent returns the other active machines that do not prove their keys at their addresses. It sends no request, so it also works for
+// a machine of which the others have not heard yet.
+func (d *Dir) Silent(ctx context.Context) []Answer {
+	others := slices.DeleteFunc(d.record.Staying(), func(m trust.Machine) bool { return m.ID() == d.keyID })
+	answers := make([]Answer, len(others))
+	var asking sync.WaitGroup
+	for i, m := range others {
+		asking.Go(func() {
+			conn, err := d.connect(ctx, contactOf(m))
+			if answers[i] = (Answer{Machine: m, Err: err}); err == nil {
+				conn.Close()
+			}
+		})
+	}
+	asking.Wait()
+	return slices.DeleteFunc(answers, func(a Answer) bool { return a.Err == nil })
 }
 
 // Newcomer makes the directory of a machine that was invited. Each of its methods may be repeated.
