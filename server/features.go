@@ -23,7 +23,7 @@ func (s *setup) attachFeatures(o *store.Options, backupSet *backups.Set) *heal.A
 	healer := heal.Attach(o, s.healingOptions(o.Log, backupSet))
 
 	// The backups wait for a standby's first whole copy, because no earlier moment could be restored.
-	awaitCopy := standby.Attach(o, standbyOf(&s.opts), s.remedies.StartOver)
+	awaitCopy := standby.Attach(o, standbyOf(&s.opts))
 	server := backups.Server{AwaitData: awaitCopy, Issuer: s.issuer}
 	if s.tenant != nil {
 		server.HostedAs = s.tenant.BackupStore()

@@ -47,9 +47,6 @@ const (
 	ClientCertRevoked // or its name is not allowed. TLS has one alert for both
 )
 
-// Answered reports whether a server has taken the connection, and TLS has then failed.
-func (c Cause) Answered() bool { return c >= PortNeedsTLS }
-
 // ConnectError is the error of a connection whose cause is known. Its text is for people.
 type ConnectError struct {
 	Cause Cause

@@ -11,7 +11,6 @@ import (
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/settings"
 	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/sqllog"
@@ -29,11 +28,11 @@ type attachment struct {
 }
 
 // Attach adds a Standby to the store that is opened with the given options. The source is nil without --standby-of.
-// startOver is Options.StartOver. The result is Standby.AwaitCopy, and may be called once the store is open.
-func Attach(to *store.Options, source *etcdclient.Options, startOver func() []remedy.Step) (awaitCopy func(context.Context) bool) {
+// The result is Standby.AwaitCopy, and may be called once the store is open.
+func Attach(to *store.Options, source *etcdclient.Options) (awaitCopy func(context.Context) bool) {
 	a := new(attachment)
 	to.Attach(store.Attachment{
-		Open:     func(s *store.Store) error { return a.open(s, source, startOver) },
+		Open:     func(s *store.Store) error { return a.open(s, source) },
 		Observe:  func(u sqllog.Update) { a.Observe(u) },
 		Run:      func(ctx context.Context) error { return a.Run(ctx) },
 		Span:     store.AfterLaunch,
@@ -45,13 +44,12 @@ func Attach(to *store.Options, source *etcdclient.Options, startOver func() []re
 	return func(ctx context.Context) bool { return a.AwaitCopy(ctx) }
 }
 
-func (a *attachment) open(s *store.Store, source *etcdclient.Options, startOver func() []remedy.Step) error {
+func (a *attachment) open(s *store.Store, source *etcdclient.Options) error {
 	o := s.Options()
 	equals, shared := s.Group.(store.Equals)
 	a.Standby = New(Options{
 		Source: source, InCharge: s.Group.InCharge, Timeout: s.Settings.RequestTimeout(), Relaxed: s.Settings.Relaxed(), Logger: o.Logger, Machine: o.Machine,
 		Settings:       settingsForClients(&s.Settings),
-		StartOver:      startOver,
 		MayLoseCommits: shared && equals.Database() != nil,
 		Answered:       func(h *pb.ResponseHeader) { noteSourceTerm(s, h) },
 		Dir:            func() string { return s.Snapshots.Dir() },

@@ -209,11 +209,6 @@ func TestCutover(t *testing.T) {
 			source, standby := pair(t)
 			source.do(&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE, MemberID: 1})
 			standby.awaitCondition(condition.SourceUnusable, "NOSPACE")
-			for _, c := range standby.Conditions().All() {
-				if c.Name == condition.SourceUnusable && c.Plan[0].Loses == "" {
-					t.Errorf("the plan compacts the source, and names no loss: %v", c.Plan)
-				}
-			}
 			standby.cutover()
 			standby.put("k", "v")
 		},

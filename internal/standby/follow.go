@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"syscall"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -82,7 +83,7 @@ func (s *Standby) whileInCharge(ctx context.Context) (context.Context, func()) {
 }
 
 func (s *Standby) noteFailure(err error) {
-	f := &failure{err: plain(err), plan: s.failurePlan(err), since: time.Now()}
+	f := &failure{err: plain(err), since: time.Now(), diskFull: errors.Is(err, syscall.ENOSPC) || errors.Is(err, errNoScratch)}
 	if old := s.failure.Load(); old != nil {
 		f.since = old.since
 	} else {

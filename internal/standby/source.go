@@ -149,22 +149,10 @@ func (s *source) greet(ctx context.Context, e endpoint, cluster uint64) (about D
 		err = otherCluster(about.cluster, cluster)
 	}
 	if failed, ok := errors.AsType[*etcdclient.ConnectError](err); ok {
-		return about, &unreachable{e.url + ": " + failed.Error(), e.url, failed.Cause}
-	}
-	if err != nil && !isRefusal(err) && e.conn.GetState() != connectivity.Ready {
-		return about, &unreachable{text: e.url + ": " + plain(err).Error(), url: e.url}
+		err = failed
 	}
 	return about, step(e.url, plain(err))
 }
-
-// unreachable is the error of a source to which no connection can be made. The URL and the cause are those of one endpoint.
-// The cause is 0 if nothing has responded.
-type unreachable struct {
-	text, url string
-	cause     etcdclient.Cause
-}
-
-func (e *unreachable) Error() string { return e.text }
 
 func otherCluster(found, want uint64) refusal {
 	return refusal(fmt.Sprintf("the cluster %x answers there, but the copy is of the cluster %x", found, want))
@@ -185,21 +173,7 @@ func (s *source) find(ctx context.Context, among []endpoint, cluster uint64) (*l
 	if i := slices.IndexFunc(errs, isRefusal); i >= 0 {
 		return nil, errs[i]
 	}
-	all := plain(errors.Join(errs...))
-	var telling *unreachable
-	for _, err := range errs {
-		u, ok := err.(*unreachable)
-		if !ok {
-			return nil, all // that endpoint has taken the connection
-		}
-		if telling == nil || u.cause.Answered() {
-			telling = u
-		}
-	}
-	if telling == nil {
-		return nil, all
-	}
-	return nil, &unreachable{all.Error(), telling.url, telling.cause}
+	return nil, plain(errors.Join(errs...))
 }
 
 func isRefusal(err error) bool {

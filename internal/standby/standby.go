@@ -28,7 +28,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/etcdclient"
 	"github.com/keelson-io/keelson/internal/protocol/standbypb"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/sqllog"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -53,8 +52,6 @@ type Options struct {
 	Relaxed bool
 	// MayLoseCommits is set if the log may lose its end without a trace, as Postgres may. A cutover then seals its fence: see recordOwner.
 	MayLoseCommits bool
-	// StartOver returns the steps that restart all servers without data.
-	StartOver func() []remedy.Step
 	// Settings are this server's. A cutover compares them with those of the source.
 	Settings *standbypb.Settings
 	Logger   *slog.Logger
@@ -90,8 +87,9 @@ type Standby struct {
 // failure is a run of failed attempts to copy. since is the time of the first one.
 type failure struct {
 	err   error
-	plan  remedy.Plan
 	since time.Time
+	// diskFull is set if the directory for the snapshot has no room.
+	diskFull bool
 }
 
 // New returns a Standby without a store. Servers use Attach.

@@ -316,20 +316,6 @@ func (r Remedies) restoreSteps(source []string) []remedy.Step {
 	return append(steps, start)
 }
 
-// StartOver returns the steps that restart all servers without data. They delete nothing.
-func (r Remedies) StartOver() []remedy.Step {
-	steps := append([]remedy.Step{r.onAll(remedy.Stop())}, r.moveData()...)
-	if o := r.Flags; o.BackupSchedule != "" { // no server begins empty beside the old snapshots
-		steps = append(steps, r.Elsewhere()[0])
-	} else if o.BackupContinuous != 0 || o.RestoreIfEmpty {
-		steps = append(steps, remedy.MoveAway(o.BackupDestination().Absolute().File("continuous")))
-	}
-	for _, allow := range r.AllowEmpty() {
-		steps = append(steps, r.onAll(allow))
-	}
-	return append(steps, r.onAll(remedy.Start()))
-}
-
 // moveData returns the steps that set the data of all stopped servers aside.
 func (r Remedies) moveData() []remedy.Step {
 	o := r.Flags

@@ -18,7 +18,6 @@ import (
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/datastore"
-	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // withLockRetrying is like Options.withLock, but starts again while Postgres or its pooler answers that it is unavailable, and while another
@@ -249,7 +248,7 @@ func Watch(ctx context.Context, o Options, conditions *condition.List) (stop fun
 			conditions.Clear(condition.KineUnnoted)
 			return true
 		}
-		conditions.Set(condition.Condition{Name: condition.KineUnnoted, Text: unnotedText + ": " + err.Error(), Plan: sealPlan(err)})
+		conditions.Set(condition.Condition{Name: condition.KineUnnoted, Text: unnotedText + ": " + err.Error()})
 		return false
 	}
 	var retrying sync.WaitGroup
@@ -264,19 +263,6 @@ func Watch(ctx context.Context, o Options, conditions *condition.List) (stop fun
 		cancel()
 		retrying.Wait()
 	}
-}
-
-// sealPlan is for a seal in Postgres that has failed with err.
-func sealPlan(err error) remedy.Plan {
-	step := remedy.StopOther("the dump or transaction that keeps the table kine locked").Noting("The server tries again by itself")
-	switch {
-	case kinetable.IsUnavailable(err):
-		step = remedy.StartOther(remedy.Database)
-	case kinetable.IsDenied(err):
-		step = remedy.Correct("the privileges of the server's role in Postgres").
-			Noting("The role must own the tables kine and keelson_note_v1, and must be allowed to create a view in their schema")
-	}
-	return remedy.Do(step)
 }
 
 // The code below keeps kine from serving its old rows. A block stops only writes, so a kine that is started by mistake would still show

@@ -505,28 +505,17 @@ func (k *Keeper) Check(context.Context) []condition.Condition {
 }
 
 func (k *Keeper) notCurrent(err error) condition.Condition {
-	text := fmt.Sprintf("%s is not up to date, so a copy of it lacks the latest writes: %v", k.file.File, err)
-	step := k.file.repairFor(err)
-	if wal := sizeOf(k.file.File + "-wal"); step.Action == remedy.ActionFreeSpace && k.file.walHeld && wal >= smallUpdate {
-		text += fmt.Sprintf(". Its WAL has grown to %d MiB, because %s keeps a transaction open", wal>>20, kinetable.Holder(k.file.File))
-		step = remedy.StopOther("the other program that reads " + k.file.File)
-	}
-	return condition.Condition{Name: condition.KineUnnoted, Text: text, Plan: remedy.Do(step.Noting("The server tries again by itself"))}
-}
-
-// repairFor returns the step that lets an update of the file succeed.
-func (s *tableAndStore) repairFor(err error) remedy.Step {
-	switch {
-	case kinetable.IsFull(err), errors.Is(err, disk.ErrReserve):
-		return remedy.FreeSpace(s.File)
-	case kinetable.IsLocked(err), errors.Is(err, kinetable.ErrChanged):
-		return remedy.StopOther("the other program that writes to " + s.File)
+	s := &k.file
+	c := condition.Condition{Name: condition.KineUnnoted, Text: fmt.Sprintf("%s is not up to date, so a copy of it lacks the latest writes: %v", s.File, err)}
+	switch full := kinetable.IsFull(err) || errors.Is(err, disk.ErrReserve); {
+	case full && s.walHeld && sizeOf(s.File+"-wal") >= smallUpdate:
+		c.Text += fmt.Sprintf(". Its WAL cannot shrink, because %s keeps a transaction open", kinetable.Holder(s.File))
+	case full:
+		c.Plan = remedy.Do(remedy.FreeSpace(s.File))
 	case kinetable.IsDenied(err):
-		return remedy.Permit(filepath.Dir(s.File), err)
-	case errors.Is(err, kinetable.ErrChecksum), errors.Is(err, kinetable.ErrDamaged):
-		return remedy.Wait("the server has written the file again")
+		c.Plan = remedy.Do(remedy.Permit(filepath.Dir(s.File), err))
 	}
-	return remedy.RepairDisk(s.File)
+	return c
 }
 
 // putBack is the condition of a running server whose file is no longer its own.

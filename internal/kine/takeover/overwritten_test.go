@@ -114,15 +114,14 @@ func TestNoRoomNamesItsCause(t *testing.T) {
 	t.Parallel()
 	d := kinetest.File(t)
 	s := serve(t, d).put("/a")
-	action := func() remedy.Action { return s.notCurrent(disk.ErrReserve).Plan.Steps()[0].Action }
-	assert.Equal(t, action(), remedy.ActionFreeSpace)
+	assert.Equal(t, s.notCurrent(disk.ErrReserve).Plan.Steps()[0].Action, remedy.ActionFreeSpace)
 
 	stopReader := statedb.File(d.File).Follow(t)
 	for i := range 3 {
 		s.do(&pb.PutRequest{Key: fmt.Append(nil, i), Value: make([]byte, smallUpdate/2)})
 	}
 	s.keep()
-	assert.Equal(t, action(), remedy.ActionStopOther)
+	assert.Fails(t, s.notCurrent(disk.ErrReserve), "keeps a transaction open")
 
 	// The next round gives the space back, although it has nothing to write.
 	stopReader()
