@@ -68,6 +68,9 @@ func (s *setup) healingOptions(log store.Log, backupSet *backups.Set) heal.Optio
 	if s.tenant != nil {
 		o.Slots = s.tenant.healing
 	}
+	if f.HasFiles() {
+		o.DataDir = f.DataDir
+	}
 	o.Rebuild = s.rebuildSteps(o.SourceFlags)
 	if note, ok := log.(heal.Note); ok {
 		o.Note = note

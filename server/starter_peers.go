@@ -129,6 +129,11 @@ func (s *starter) askToJoin(ctx context.Context, step start.Step) (err error) {
 	if f.Admission, err = s.waiter.AskToJoin(ctx, *s.member, step); err != nil || ctx.Err() != nil {
 		return s.wait(ctx, cmp.Or(err, ctx.Err()))
 	}
+	if s.state == start.Damaged { // for the condition data_replaced
+		if err := f.Dir.NoteDamage(s.opts.Machine.Now(), f.Ended.Why); err != nil {
+			return err
+		}
+	}
 	if s.state != start.Empty {
 		s.logger.Warn("the data of the removed member is set aside; you may delete it", "kept", datadir.MemberDir(f.DataDir)+datadir.AsideSuffix)
 		if err := f.Dir.SetAside(); err != nil {

@@ -145,8 +145,11 @@ func TestHealFromOwnBackup(t *testing.T) {
 			s, stop := startSick(t, m, flags...)
 			s.awaitGet("app/ --prefix", "replicas=1")
 			s.awaitSound()
+			s.want(1, "status", "data_replaced")
 			stop()
 			expectOutput(t, 0, "check --data-dir "+m.Dir[0], "revision 4")
+			s, _ = startSick(t, m, flags...)
+			s.want(1, "status", "data_replaced")
 		})
 	}
 }

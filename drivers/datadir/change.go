@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/owner"
@@ -75,6 +76,26 @@ func (d Dirs) NoteRemoval() error {
 		return fmt.Errorf("note that this member was removed: %w", err)
 	}
 	return nil
+}
+
+// damagedLine begins the line that NoteDamage adds to the note Removed. The time, a space and the error follow.
+const damagedLine = "version 1: the data was damaged: "
+
+// NoteDamage is like NoteRemoval, for a member that gives up damaged data by itself. SetAside takes the note along.
+func (d Dirs) NoteDamage(at time.Time, why string) error {
+	if err := writeMarker(Removed.In(d.DataDir), removedText+damagedLine+at.UTC().Format(time.RFC3339)+" "+why+"\n"); err != nil {
+		return fmt.Errorf("note that this member's data is damaged: %w", err)
+	}
+	return nil
+}
+
+// ReplacedDamage returns what NoteDamage has noted in the data that was last set aside. The time is zero if there is no such note.
+func ReplacedDamage(dataDir string) (at time.Time, why string) {
+	text, _ := os.ReadFile(filepath.Join(MemberDir(dataDir)+AsideSuffix, Removed.name)) // most members have none
+	_, line, _ := strings.Cut(string(text), damagedLine)
+	stamp, why, _ := strings.Cut(strings.TrimSpace(line), " ")
+	at, _ = time.Parse(time.RFC3339, stamp)
+	return at, why
 }
 
 // writeMarker writes a file that counts by its existence. Its text is only for people, and a full disk may still take an empty file.

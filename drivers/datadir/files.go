@@ -61,7 +61,7 @@ var (
 	Notes      = file(inMember, "notes", kept)        // the forks of the history, and the URLs that were left behind
 	Discovered = file(inMember, "discovered", kept)   // the result of discovery
 	_          = file(inMember, "backed-up", kept)    // of the releases up to 0.6
-	Suspects   = file(inMember, "suspects", kept)     // the positions of damaged entries
+	Suspects   = file(inMember, "suspects", kept)     // the positions of damaged entries, and when one was last healed
 	etcdGuard  = file(inMember, "snap", kept)         // see Guard
 
 	// These have the mount points of the backup's and the witness's directory. A server with --pki-dir keeps them there instead.

@@ -98,6 +98,7 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 		s.AwaitLog(i, "is set aside")
 		awaitWhole(s, keys)
 		s.AwaitCondition(condition.DamagedMember, 0, i)
+		s.AwaitCondition(condition.DataReplaced, 1, i)
 		nt.Must[os.FileInfo](t)(os.Stat(filepath.Join(s.Dir[i], "member.removed", "keelson.db")))
 		nt.Must[os.FileInfo](t)(os.Stat(filepath.Join(s.Dir[i], "member.removed", "removed"))) // a crash halfway leaves a former server
 	}

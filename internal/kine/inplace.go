@@ -38,7 +38,7 @@ func keeping(table takeover.Options) store.Attachment {
 		Observe:    func(u sqllog.Update) { k.Observe(u) },
 		Run:        func(ctx context.Context) error { return k.Run(ctx) },
 		Span:       store.AfterLaunch,
-		Offer:      func() store.Offer { return store.Offer{Checks: []condition.Check{k.Check}} },
+		Offer:      func() store.Offer { return store.Offer{Checks: []condition.Check{k.Check, k.CheckReplaced}} },
 		Defragment: func(ctx context.Context) error { return k.Erase(ctx) },
 		Close:      func() { k.Close() },
 	}

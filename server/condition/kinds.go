@@ -21,6 +21,7 @@ const (
 	FreeSpace            Name = "free_space"
 	Corrupt              Name = "corrupt"
 	DamagedValue         Name = "damaged_value"
+	DataReplaced         Name = "data_replaced"
 	AwaitsPartner        Name = "awaits_partner"
 	NoLeader             Name = "no_leader"
 	MemberAway           Name = "member_away"
@@ -233,6 +234,11 @@ var Kinds = []Kind{
 		Meaning: "A stored value is corrupt, so reads that need this value fail",
 		FindOut: "whether a backup or another member has that data. Do not restart the server before that",
 		Page:    "docs/emergencies/damaged.md",
+	},
+	{
+		Name: DataReplaced, Severity: Warning,
+		Meaning: "Within the last day, the server has replaced damaged data with an intact copy. The data is intact again, but the disk may be failing",
+		Page:    "docs/emergencies/damaged.md#if-the-server-has-replaced-damaged-data",
 	},
 	{
 		Name: AwaitsPartner, Severity: Critical, Breaks: []Promise{Serves, Failover},

@@ -89,12 +89,13 @@ var (
 		"If the corrupt data may be the only copy or the newest copy, the member keeps the data and reports `damaged_member` instead.")
 )
 
-// lingering conditions judge the last minutes or the clients' habits. So they may hold on a sound store.
+// lingering conditions judge the recent past or the clients' habits. So they may hold on a sound store.
 var lingering = map[condition.Name]excuse{
 	condition.SlowDisk:     allow("slow_disk lingers", "every-day/status.md", "In the last five minutes, the median fsync took over 50 ms"),
 	condition.FullSoon:     allow("full_soon lingers", "every-day/status.md", "At its current growth rate, the store will reach its quota within an hour"),
 	condition.NearlyFull:   allow("nearly_full lingers", "every-day/status.md", "The store uses at least 90% of its quota"),
 	condition.OldBytes:     allow("old_bytes lingers", "every-day/status.md", "Old versions of keys use at least a quarter of the quota"),
+	condition.DataReplaced: allow("data_replaced lingers", "emergencies/damaged.md", "The warning ends by itself after a day."),
 	condition.NoCompaction: allow("no_compaction lingers", "every-day/status.md", "The store has not been compacted for 15 minutes"),
 }
 

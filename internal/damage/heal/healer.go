@@ -31,6 +31,7 @@ import (
 	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/base/contain"
 	"github.com/keelson-io/keelson/internal/base/logging"
+	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
@@ -59,6 +60,8 @@ type Options struct {
 	// Slots is a semaphore for the searches of several stores.
 	Slots chan struct{}
 	Note  Note
+	// DataDir is the server's data directory, if it has one.
+	DataDir string
 }
 
 // Server is the running store that a Healer serves.
@@ -66,6 +69,7 @@ type Server struct {
 	Store      *sqllog.Store
 	Conditions *condition.List
 	Logger     *slog.Logger
+	Machine    machine.Machine
 	// MembersAway reports whether a member with a copy of its own is not connected.
 	MembersAway func() bool
 }
@@ -80,6 +84,7 @@ type Healer struct {
 	// toReread has room for the one reading that Prove waits for.
 	toReread  chan chan struct{}
 	rereading rereading
+	repairs   repairs
 	// recalled is closed after the first attempt to read the note.
 	recalled chan struct{}
 	// suspected is set while the note names damage at an unknown place, and the log has not been read since.
@@ -192,8 +197,8 @@ func (h *Healer) keepNote(ctx context.Context) {
 
 // updateNote examines the positions in the note before it replaces them. They may come from an earlier run, or from another server.
 func (h *Healer) updateNote(ctx context.Context) error {
-	entries, unplaced := h.damage()
-	upToDate := h.noted != nil && *h.noted == formatNote(entries, unplaced)
+	entries, _ := h.damage()
+	upToDate := h.noted != nil && *h.noted == h.formatNote()
 	if h.opts.Note == nil || upToDate {
 		return nil
 	}
@@ -201,7 +206,10 @@ func (h *Healer) updateNote(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	positions := parseNote(old)
+	positions, repaired := parseNote(old), parseRepair(old)
+	if IsRecent(repaired, h.Machine.Now()) {
+		h.repairs.note(repaired)
+	}
 	for _, position := range positions {
 		switch {
 		case position == anywhere && h.noted == nil:
@@ -214,9 +222,9 @@ func (h *Healer) updateNote(ctx context.Context) error {
 			}
 		}
 	}
-	text := formatNote(h.damage())
+	text := h.formatNote()
 	// A note without a position that this version can read may be of a later format. It is replaced only if there is damage to note.
-	if text != old && (text != "" || len(positions) > 0) {
+	if text != old && (text != "" || len(positions) > 0 || !repaired.IsZero()) {
 		if err := h.opts.Note.SetSuspects(ctx, text); err != nil {
 			return err
 		}
@@ -237,6 +245,7 @@ func (h *Healer) Busy() bool {
 
 // Note keeps the damaged positions across restarts, outside of the log. Without it, a restart would end the condition until a read met the
 // damage again. The note is only a hint: a server that starts reads those entries again. Several servers may share it.
+// It also has the time of the last repair, for data_replaced.
 type Note interface {
 	// Suspects returns "" if there is no text.
 	Suspects(ctx context.Context) (string, error)
@@ -244,19 +253,23 @@ type Note interface {
 	SetSuspects(ctx context.Context, text string) error
 }
 
-// noteHead has the format's version. Decimal positions follow, each after a space.
+// noteHead has the format's version. Decimal positions follow, and perhaps repairWord, each after a space.
 const noteHead = "keelson-suspects-v1:"
 
 // anywhere is the position that stands for damage at an unknown place.
 const anywhere = 0
 
-func formatNote(entries []damage.Entry, unplaced bool) string {
+func (h *Healer) formatNote() string {
+	entries, unplaced := h.damage()
 	words := []string{noteHead}
 	if unplaced {
 		words = append(words, strconv.Itoa(anywhere))
 	}
 	for _, e := range entries {
 		words = append(words, strconv.FormatInt(e.Position, 10))
+	}
+	if at := h.lastRepair(); !at.IsZero() {
+		words = append(words, repairWord+at.Format(time.RFC3339))
 	}
 	if len(words) == 1 {
 		return ""

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -13,11 +15,13 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/memory"
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/sqllog"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/simtime"
 )
 
@@ -118,4 +122,45 @@ func TestNoSoundCopy(t *testing.T) {
 			t.Errorf("got %#v", c)
 		}
 	})
+}
+
+func TestReplacedDataWarnsForADay(t *testing.T) {
+	warning := func(h *Healer) string {
+		synctest.Wait()
+		for _, c := range h.CheckReplaced(context.Background()) {
+			return c.Text
+		}
+		return ""
+	}
+	// Each function causes a repair, and returns a part of the warning.
+	for name, repair := range map[string]func(*testing.T, *Healer) string{
+		"all data": func(t *testing.T, h *Healer) string {
+			dirs := datadir.Dirs{DataDir: h.opts.DataDir}
+			assert.OK(t, errors.Join(dirs.NoteDamage(time.Now(), "bad page 7"), dirs.SetAside()))
+			return "bad page 7"
+		},
+		"an entry": func(t *testing.T, h *Healer) string {
+			h.repairs.counted-- // as if the log had healed an entry
+			return "failed its checksum"
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			simtime.Test(t, func(t *testing.T) {
+				dir := t.TempDir()
+				assert.OK(t, os.Mkdir(datadir.MemberDir(dir), 0o700))
+				o := Options{DataDir: dir, Note: File(filepath.Join(dir, "note"))}
+				h, _ := runHealer(t, o)
+				assert.Equal(t, warning(h), "")
+				want, first := repair(t, h), warning(h)
+				if !strings.Contains(first, want) || !strings.Contains(first, time.Now().UTC().Format(time.RFC3339)) {
+					t.Errorf("the warning is %q", first)
+				}
+				time.Sleep(WarnFor - time.Minute)
+				restarted, _ := runHealer(t, o)
+				assert.Equal(t, warning(restarted), first)
+				time.Sleep(time.Minute)
+				assert.Equal(t, warning(restarted), "")
+			})
+		})
+	}
 }

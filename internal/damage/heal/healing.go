@@ -22,7 +22,7 @@ func Attach(to *store.Options, o Options) *Attached {
 	to.Attach(store.Attachment{
 		Open: func(s *store.Store) error {
 			h.healer = New(Server{
-				Store: s.Data, Conditions: s.Options().Conditions, Logger: s.Options().Logger, MembersAway: s.MembersAway,
+				Store: s.Data, Conditions: s.Options().Conditions, Logger: s.Options().Logger, Machine: s.Options().Machine, MembersAway: s.MembersAway,
 			}, o)
 			return nil
 		},
@@ -30,7 +30,7 @@ func Attach(to *store.Options, o Options) *Attached {
 		Span: store.WithEngine,
 		Offer: func() store.Offer {
 			return store.Offer{
-				Register: h.healer.Register, Checks: []condition.Check{h.healer.Check},
+				Register: h.healer.Register, Checks: []condition.Check{h.healer.Check, h.healer.CheckReplaced},
 				Proofs: []store.Prover{{Promise: condition.Restart, Subject: "the rows", Run: h.healer.Prove}},
 			}
 		},

@@ -37,7 +37,7 @@ func (s *service) Damaged(ctx context.Context, _ *healpb.DamagedRequest) (*healp
 }
 
 func (s *service) Offer(ctx context.Context, r *healpb.OfferRequest) (*healpb.OfferResponse, error) {
-	sound, err := s.healer.Store.Mend(ctx, r.Position, r.Value)
+	sound, err := s.healer.mendForOperator(ctx, r.Position, r.Value)
 	if err != nil { // it may name files
 		s.healer.Logger.Error("a damaged value could not be replaced", "position", r.Position, "error", err)
 		return nil, status.Error(codes.Internal, "keelson: the value could not be written: the server's log says why")

@@ -7,7 +7,9 @@ import (
 	"path/filepath"
 	"strconv"
 	"testing"
+	"time"
 
+	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
@@ -55,6 +57,13 @@ func TestFileIsDamaged(t *testing.T) {
 			}
 			kept, _ := os.ReadFile(aside[0])
 			assert.Equal(t, bytes.Equal(kept, content), true)
+
+			s := serve(t, d)
+			found := s.CheckReplaced(t.Context())
+			assert.Equal(t, len(found), 1)
+			assert.Fails(t, found[0], aside[0])
+			assert.OK(t, os.Rename(aside[0], d.File+damagedMark+time.Now().UTC().Add(-heal.WarnFor).Format(dateSuffix)))
+			assert.Equal(t, len(s.CheckReplaced(t.Context())), 0)
 		})
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
+	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/kine/statefile"
 	"github.com/keelson-io/keelson/internal/lineage"
@@ -39,7 +42,7 @@ const (
 
 // Keeper keeps kine's SQLite file current while a server runs on the store beside it. The package comment lists what holds meanwhile.
 // The caller must call Begin before it serves clients, then Run, and Close when the store has stopped.
-// Only Check, Observe and Erase are safe for concurrent use.
+// Only the checks, Observe and Erase are safe for concurrent use.
 type Keeper struct {
 	file  tableAndStore
 	store *sqllog.Store
@@ -500,6 +503,20 @@ func (k *Keeper) Check(context.Context) []condition.Condition {
 	}
 	if c := k.trouble.Load(); c != nil {
 		return []condition.Condition{*c}
+	}
+	return nil
+}
+
+// CheckReplaced reports a damaged file that was set aside within the last day. The file's name has the time.
+func (k *Keeper) CheckReplaced(context.Context) []condition.Condition {
+	dir, base := filepath.Split(k.file.File)
+	entries, _ := os.ReadDir(dir) // Check reports a directory that cannot be used
+	for _, e := range slices.Backward(entries) {
+		date, ok := strings.CutPrefix(e.Name(), base+damagedMark)
+		if at, err := time.Parse(dateSuffix, date); ok && err == nil && heal.IsRecent(at, time.Now()) {
+			text := fmt.Sprintf("at %s the server replaced %s, which was damaged. The damaged file is %s", at.Format(time.RFC3339), k.file.File, dir+e.Name())
+			return []condition.Condition{{Name: condition.DataReplaced, Text: text}}
+		}
 	}
 	return nil
 }

@@ -187,7 +187,7 @@ func (s *tableAndStore) replaceFile(ctx context.Context) error {
 	}
 	suffix := replacedMark
 	if s.facts.File == statefile.Damaged {
-		suffix = "-damaged"
+		suffix = damagedMark
 	}
 	if err := s.claim(); err != nil {
 		return err

@@ -330,6 +330,9 @@ const (
 	releasedSuffix = "-released" + dateSuffix
 )
 
+// damagedMark stands before the date in the name of a damaged file that was set aside.
+const damagedMark = "-damaged"
+
 // datedName appends the current time to a name. If that name is taken, it tries later times, in steps of one second.
 func datedName(base, layout string, taken func(name string) (bool, error)) (string, error) {
 	for at := time.Now().UTC(); ; at = at.Add(time.Second) {

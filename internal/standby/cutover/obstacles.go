@@ -172,7 +172,7 @@ var tolerated = []condition.Name{
 	// These describe the source's data. Nobody can change them at the standby, and the copy itself looks like fast growth.
 	condition.NoCompaction, condition.OldBytes, condition.FullSoon, condition.AtQuota,
 	// The store works in spite of these. A certificate that has expired also causes url_unusable or certificate_unusable.
-	condition.SlowDisk, condition.CertificateExpiring, condition.ClientExpiring, condition.ClientsRefused,
+	condition.SlowDisk, condition.DataReplaced, condition.CertificateExpiring, condition.ClientExpiring, condition.ClientsRefused,
 }
 
 // unfit returns a sentence for each state of a server in which the standby would not take over well. The servers test their backup and
