@@ -238,6 +238,7 @@ var Kinds = []Kind{
 	{
 		Name: DataReplaced, Severity: Warning,
 		Meaning: "Within the last day, the server has replaced damaged data with an intact copy. The data is intact again, but the disk may be failing",
+		FindOut: "whether that machine's disk or card is failing: the kernel log shows its errors. This warning ends by itself after a day",
 		Page:    "docs/emergencies/damaged.md#if-the-server-has-replaced-damaged-data",
 	},
 	{
@@ -387,7 +388,7 @@ var Kinds = []Kind{
 	{
 		Name: SourceUnusable, Severity: Critical, Breaks: []Promise{Serves},
 		Meaning: "A standby cannot use its source, the cluster that it copies (`--standby-of`). The standby forwards client requests to the source, so these requests fail",
-		FindOut: "whether the source runs, and accepts the standby's certificate",
+		FindOut: "whether the source runs and accepts writes, and whether the standby's settings have its URLs and certificates. Start the source if it is down",
 		Page:    "docs/advanced/move.md#if-something-fails",
 	},
 	{
@@ -399,13 +400,13 @@ var Kinds = []Kind{
 	{
 		Name: StandbyBehind, Severity: Warning, OfStore: true,
 		Meaning: "A standby is still loading a snapshot of its source (`--standby-of`), or its copy lags at least ten seconds behind the source",
-		FindOut: "whether the standby's revision keeps rising",
-		Page:    "docs/advanced/move.md#limits-of-a-standby",
+		FindOut: "whether the standby's revision keeps rising. The standby repeats a failed attempt by itself",
+		Page:    "docs/advanced/move.md#if-something-fails",
 	},
 	{
 		Name: Standby, Severity: Advice, OfStore: true,
 		Meaning: "The store is a standby: it copies another cluster, its source, and forwards client requests to that cluster",
-		FindOut: "when the standby should take over",
+		FindOut: "whether all clients use the standby. keelson cutover then lets it take over",
 		Page:    "docs/advanced/move.md#move-without-downtime",
 	},
 	{
@@ -417,8 +418,8 @@ var Kinds = []Kind{
 	{
 		Name: OldSource, Severity: Warning, OfStore: true,
 		Meaning: "This store has taken over from the cluster at `--standby-of`, but that cluster still serves reads, or has not been fenced against writes",
-		FindOut: "which clients still use the old source",
-		Page:    "docs/advanced/move.md#move-without-downtime",
+		FindOut: "whether the old source can run again. If it cannot, remove the standby's settings",
+		Page:    "docs/advanced/move.md#if-something-fails",
 	},
 	{
 		Name: Fenced, Severity: Critical, OfStore: true, Breaks: []Promise{Serves},
@@ -429,7 +430,7 @@ var Kinds = []Kind{
 	{
 		Name: KineUnnoted, Severity: Warning,
 		Meaning: "Keelson cannot update kine's SQLite file, so a copy of that file lacks the latest writes. On Postgres, Keelson cannot seal kine's old table, so kine may be able to start on the stale data",
-		FindOut: "why the server cannot write there",
+		FindOut: "which program or which permission keeps the server from writing there. The server tries again by itself",
 		Page:    "docs/advanced/kine.md#back-up-restore-and-reset",
 	},
 	{
@@ -477,7 +478,7 @@ var Kinds = []Kind{
 	{
 		Name: KinePutBack, Severity: Critical, Breaks: []Promise{Restart},
 		Meaning: "kine's SQLite file was replaced or removed while the server runs. The server still serves its own data, and no longer updates the file. The next start would restore that file or begin with an empty store, unless the server refuses to start",
-		FindOut: "whether that file was replaced on purpose",
+		FindOut: "whether those files were moved or replaced on purpose. Keep the server running until you know",
 		Page:    "docs/advanced/kine.md#back-up-restore-and-reset",
 	},
 	{

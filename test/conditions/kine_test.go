@@ -76,10 +76,10 @@ var _ = bringsAbout(condition.KineUnnoted, func(t *testing.T) situation {
 	tx, err := db.BeginTx(t.Context(), nil)
 	assert.OK(t, err)
 	s.put("k", 1)
-	return situation{server: s, hands: operator.Hands{remedy.ActionStopOther: operator.Only(t, "the other program that writes to "+file, func() {
+	return situation{server: s, byHand: func() {
 		assert.OK(t, tx.Rollback())
 		s.awaitInFile(file)
-	})}}
+	}}
 })
 
 func TestPlanSpellsSettingsForKine(t *testing.T) {

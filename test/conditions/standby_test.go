@@ -75,8 +75,7 @@ var _ = bringsAbout(condition.StandbyBehind, func(t *testing.T) situation {
 	source.start().ready()
 	assert.OK(t, s.AwaitLog(await.Context(t), "cannot keep its copy up to date"))
 	s.awaitText(condition.StandbyBehind, "has failed")
-	repair := operator.Only(t, dir, func() { assert.OK(t, errors.Join(os.Remove(dir), os.Mkdir(dir, 0o700))) })
-	return situation{server: s, hands: operator.Hands{remedy.ActionRepairPlace: repair}}
+	return situation{server: s, byHand: func() { assert.OK(t, errors.Join(os.Remove(dir), os.Mkdir(dir, 0o700))) }}
 })
 
 // awaitText waits until a condition has the cause that the test has brought about.
@@ -85,13 +84,14 @@ func (s *server) awaitText(name condition.Name, text string) {
 	s.awaitStatus(func(st status) bool { return st.has(name) && strings.Contains(st.find(name).Text, text) })
 }
 
-var _ = bringsAbout(condition.SourceUnusable, sourceDown, sourceFlagMissing, sourceLacksTLS)
+var _ = bringsAbout(condition.SourceUnusable, sourceDown, sourceFlagMissing)
 
-func sourceLacksTLS(t *testing.T) situation {
+// No plan guesses at the settings, so the text must have the cause.
+func TestSourceLacksTLS(t *testing.T) {
+	t.Parallel()
 	s, source := following(t)
 	s.start("--standby-of=" + strings.Replace(source.URL(), "http:", "https:", 1))
-	s.awaitPlan(condition.SourceUnusable, remedy.ActionSet)
-	return situation{server: s, hands: moving(s, source)}
+	s.awaitText(condition.SourceUnusable, "TLS")
 }
 
 func sourceDown(t *testing.T) situation {
@@ -106,25 +106,31 @@ func sourceFlagMissing(t *testing.T) situation {
 	return situation{server: s.start(), choices: map[string]string{"URLS": source.URL()}}
 }
 
-var _ = bringsAbout(condition.SourceChanged, keepTheCopy, copyAgain)
+var _ = bringsAbout(condition.SourceChanged, keepTheCopy)
 
+// The operator also removes --standby-of, as old_source then advises.
 func keepTheCopy(t *testing.T) situation {
 	s, source := following(t)
 	rollBackSource(t, s, source)
-	return situation{server: s, way: 1, hands: moving(s, source)}
+	hands := moving(s, source)
+	takeOver := hands[remedy.ActionRun]
+	hands[remedy.ActionRun] = func(step remedy.Step, machine string) {
+		takeOver(step, machine)
+		s.start()
+	}
+	return situation{server: s, way: 1, hands: hands}
 }
 
-// The empty standby must not restore the old copy from its backup.
-func copyAgain(t *testing.T) situation {
-	s, source := following(t, "--backup-to="+t.TempDir(), "--backup-continuous=1s", "--restore-if-empty")
-	s.awaitStatus(status.sound)
+func TestSaveTheCopyOfAChangedSource(t *testing.T) {
+	t.Parallel()
+	s, source := following(t)
 	rollBackSource(t, s, source)
+	way := s.awaitStatus(func(st status) bool { return st.has(condition.SourceChanged) }).find(condition.SourceChanged).Plan[0]
 	hands := moving(s, source)
-	hands[remedy.ActionMoveAway] = moveAway(t)
 	hands[remedy.ActionRun] = func(step remedy.Step, _ string) {
-		paste(t, "cd "+t.TempDir()+" && "+strings.Replace(step.Words.String(), "--local", "--endpoints="+s.URL(), 1))
+		paste(t, "cd "+t.TempDir()+" && "+strings.Replace(step.Words.String(), "--local", "--endpoints="+s.URL(), 1)+" && test -s copy.db")
 	}
-	return situation{server: s, hands: hands, keeps: "k"}
+	operator.Follow(t, condition.SourceChanged, way, hands)
 }
 
 func rollBackSource(t *testing.T, s, source *server) {
