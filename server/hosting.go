@@ -174,7 +174,7 @@ func (h *Hosting) AuditBackup(ctx context.Context, t Tenant, reached int64) cond
 // BackupDiskCheck returns the check of the disk that has the backups of all stores.
 func (h *Hosting) BackupDiskCheck() condition.Check {
 	o := h.Flags(Tenant{})
-	return backups.DiskCheck(&o, &restore.Remedies{Flags: &o})
+	return backups.DiskCheck(&o)
 }
 
 // Index reads a store's data, and changes nothing. In a directory the error is drivers.ErrLocked while the store is loaded.

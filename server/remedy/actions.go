@@ -21,7 +21,6 @@ const (
 	ActionRenew    Action = "renew"
 	ActionPermit   Action = "permit"
 	ActionCreate   Action = "create"
-	ActionSetUser  Action = "set_user"
 
 	ActionFreeSpace   Action = "free_space"
 	ActionRepairDisk  Action = "repair_disk"
@@ -75,7 +74,6 @@ var actions = map[Action]action{
 	ActionRenew:    {true, "replace {target}{on} with {value}"},
 	ActionPermit:   {true, "let the server's user {value}{on}"},
 	ActionCreate:   {true, "create {target}{on}"},
-	ActionSetUser:  {true, "give the server's user and its files{on} the user ID {value}"},
 
 	ActionFreeSpace:   {true, "delete other files on the disk of {target}{on}, or enlarge that disk"},
 	ActionRepairDisk:  {true, "repair the disk of {target}{on}"},
@@ -158,9 +156,6 @@ func Renew(path, with string) Step {
 // Create returns a step that makes an empty directory or bucket.
 func Create(name string) Step { return Step{Action: ActionCreate, Target: name} }
 
-// SetUser returns a step that changes the ID of a stopped server's user. shared is a directory in which other machines have files too.
-func SetUser(id, shared string) Step { return Step{Action: ActionSetUser, Target: shared, Value: id} }
-
 // FreeSpace returns a step that makes room on the disk of a path.
 func FreeSpace(path string) Step { return Step{Action: ActionFreeSpace, Target: path} }
 
@@ -172,11 +167,6 @@ func FasterDisk(path string) Step { return Step{Action: ActionFasterDisk, Target
 
 // Mount returns a step that mounts something at a path, such as "the shared directory".
 func Mount(what, path string) Step { return Step{Action: ActionMount, Target: path, Value: what} }
-
-// MountShare returns a step that gives a server a directory which another one has on a share.
-func MountShare(dir string) Step {
-	return Mount("that share", dir).Noting("If the other server has it further up in that path, mount it there instead")
-}
 
 // Remount returns a step for a path whose mount is read-only or stale.
 func Remount(path string) Step { return Step{Action: ActionRemount, Target: path} }

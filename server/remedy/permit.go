@@ -12,10 +12,6 @@ import (
 )
 
 // This file has the steps that correct owners and modes. They look at the file system, so the process that was refused must make them.
-// The target of such a step is the path that blocks the access. Its value says all that the server needs.
-
-// HomeDirs are the directories that the unit in deploy/systemd hides from the server with ProtectHome.
-var HomeDirs = []string{"/home", "/root", "/run/user"}
 
 // Access is what a server does with a file.
 type Access string
@@ -76,39 +72,14 @@ func both(first, second Words) Words {
 
 // inspectAbove is for a path that this process cannot reach. The directories above it are not the server's, so no step opens them.
 func inspectAbove(path string) Step {
-	if dir := closedAbove(path); dir != "" {
-		return Inspect(path).Noting("The server's user may not enter " + dir)
+	reached := path
+	for refuses(os.Lstat(reached)) && reached != filepath.Dir(reached) {
+		reached = filepath.Dir(reached)
+	}
+	if refuses(os.Stat(reached + "/.")) { // namei would not show that a sandbox is the cause
+		return Inspect(path).Noting("The server may not enter " + reached)
 	}
 	return Inspect(path)
-}
-
-// closedAbove returns the topmost directory on the way to a path that this process cannot enter, or "".
-func closedAbove(path string) string {
-	const maxLinks = 40
-	path, _ = filepath.Abs(path) // without a working directory, nothing is found
-	for range maxLinks {
-		reached := path
-		for ; refuses(os.Lstat(reached)); reached = filepath.Dir(reached) {
-			if reached == filepath.Dir(reached) {
-				return reached
-			}
-		}
-		if !refuses(os.Stat(reached)) {
-			if reached == path {
-				return ""
-			}
-			return reached
-		}
-		// reached is a link, and the obstacle lies on the way to its target.
-		target, err := os.Readlink(reached)
-		if err != nil {
-			return reached
-		}
-		if path = target; !filepath.IsAbs(target) {
-			path = filepath.Join(filepath.Dir(reached), target)
-		}
-	}
-	return ""
 }
 
 func refuses(_ fs.FileInfo, err error) bool { return errors.Is(err, syscall.EACCES) }

@@ -34,9 +34,12 @@ func TestPermitNamesTheObstacle(t *testing.T) {
 	if _, err := os.Stat(top); err != nil {
 		t.Fatal(err)
 	}
-	for path, step := range map[string]Step{inner: Permit(inner, nil), link: Permit(link, nil), inner + "/key": PermitFile(ToRead, inner+"/key")} {
-		if step.Words.String() != "namei -l "+path || !strings.HasSuffix(step.Note, "enter "+closed) {
-			t.Errorf("%s: got %+v", path, step)
+	for _, c := range []struct {
+		step           Step
+		path, obstacle string
+	}{{Permit(inner, nil), inner, closed}, {Permit(link, nil), link, link}, {PermitFile(ToRead, inner+"/key"), inner + "/key", closed}} {
+		if c.step.Words.String() != "namei -l "+c.path || !strings.HasSuffix(c.step.Note, "enter "+c.obstacle) {
+			t.Errorf("%s: got %+v", c.path, c.step)
 		}
 	}
 	if step := Permit(top+"/new", nil); step.Words[0] != "namei" {
@@ -56,15 +59,6 @@ func TestPermitCanBePasted(t *testing.T) {
 		err := errors.Join(os.Chmod(file, 0), exec.Command("sh", "-c", step.Words.String()).Run())
 		if info, _ := os.Stat(file); err != nil || info.Mode() != want {
 			t.Errorf("%s: got the mode %v and %v", step.Words, info.Mode(), err)
-		}
-	}
-}
-
-func TestUnitHidesHome(t *testing.T) {
-	plan := Do(Step{Action: ActionPermit, Target: "/home", Value: "enter /home"})
-	for service, want := range map[string]bool{"keelson": true, "": false} {
-		if text := plan.At(Site{Service: service}).String(); strings.Contains(text, "ProtectHome") != want || strings.Contains(text, "enter") == want {
-			t.Errorf("with the service %q: got %s", service, text)
 		}
 	}
 }

@@ -192,9 +192,6 @@ type Site struct {
 	File string
 	// Service is the server's unit in systemd, or "".
 	Service string
-	// User is the user of the Service, and Dirs are the directories in which that user has files.
-	User string   `json:",omitempty"`
-	Dirs []string `json:",omitempty"`
 	// Alike is set if the other servers are run in the same way, as they are after keelson init and keelson join with the package.
 	Alike bool
 	// Spellings is set if the server is not run by keelson serve. It has the flag or variable that stands for each setting, such as
@@ -225,18 +222,6 @@ func (p Plan) At(site Site) Plan {
 			}
 		case ActionSet, ActionUnset:
 			s.File = site.File
-		case ActionPermit:
-			if site.Service != "" && slices.Contains(HomeDirs, s.Target) {
-				const note = "The unit hides that directory with ProtectHome, whatever its permissions are. " +
-					"So the files must move to another place, and the server needs a restart"
-				return Correct("each setting that has a path in " + s.Target).On(s.Machines...).Noting(note)
-			}
-		case ActionSetUser:
-			if site.User != "" { // chown comes last, because it does its work and still fails if one path is missing or closed to root
-				chown := slices.Concat(Words{s.Value}, site.Dirs, Words{s.Target})
-				s.Words = Words{"sh", "-c", "old=$(" + Words{"id", "-u", site.User}.String() + ") && " +
-					Words{"usermod", "--uid", s.Value, site.User}.String() + " && chown -R --from=$old " + chown.String()}
-			}
 		}
 		return s
 	})

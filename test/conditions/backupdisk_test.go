@@ -33,7 +33,7 @@ var _ = bringsAbout(condition.BackupSameDisk, func(t *testing.T) situation {
 	s, other := newServer(t), t.TempDir()
 	s.ownMounts()("mount", "-t", "tmpfs", "disk", other)
 	s.start(continuous(t.TempDir())...).ready().put("k", 1)
-	return situation{server: s, choices: map[string]string{"DESTINATION": other}}
+	return situation{server: s, byHand: func() { s.start(continuous(other)...) }}
 })
 
 var _ = bringsAbout(condition.BackupUnmounted, startsBeforeItsShare(".", inFstab), startsBeforeItsShare("keelson", mountedByHand))

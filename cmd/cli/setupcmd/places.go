@@ -20,7 +20,6 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/cluster/witness"
 	"github.com/keelson-io/keelson/internal/destination"
-	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // This file checks the places of the backup and the witness.
@@ -126,7 +125,7 @@ func (s *setup) checkDir(ctx context.Context, p place) error {
 
 // warnOfBackupDisk says now what keelson status would say about the disk of the backup.
 func (s *setup) warnOfBackupDisk() {
-	d := audit.Disk{Dir: s.backupPlace().at.Dir(), CheckMount: func() error { return nil }, Elsewhere: func() []remedy.Step { return nil }}
+	d := audit.Disk{Dir: s.backupPlace().at.Dir(), CheckMount: func() error { return nil }}
 	if s.opts.Datastore == "" {
 		d.DataDirs = []string{s.place.DataDir}
 	}

@@ -36,7 +36,6 @@ type Remedies interface {
 	Verify(flags ...string) remedy.Step
 	Change(setting, value string) []remedy.Step
 	Elsewhere() []remedy.Step
-	Newest() []remedy.Step
 	Snapshot(destination.Snapshot) remedy.Plan
 	Timeline(archive.StoreID, archive.TimelineID) remedy.Plan
 	OtherStore(own, other archive.StoreID) remedy.Plan
@@ -486,8 +485,7 @@ func Cause(err error) string {
 func (s Settings) checkSettings() condition.Evidence {
 	for _, data := range s.DataDirs {
 		if s.Dir != "" && inside(s.Dir, data) {
-			return failing(fmt.Sprintf("the destination %s is inside the data directory %s, and would be lost with it", s.Dir, data),
-				remedy.Do(s.Remedies.Elsewhere()...))
+			return failing(fmt.Sprintf("the destination %s is inside the data directory %s, and would be lost with it", s.Dir, data), nil)
 		}
 	}
 	if err := s.CheckKey(); err != nil {

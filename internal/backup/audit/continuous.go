@@ -319,10 +319,7 @@ func (c *continuous) findDifference(own *archive.Timeline) []condition.Condition
 	if own == nil || !own.FoundDifferent() {
 		return nil
 	}
-	return failing("keelson backup verify has found that the keys in "+c.place+" differ from the server's",
-		remedy.If("the server's data is right", c.Remedies.Elsewhere()...).
-			OrIf("the backup's data is right", c.Remedies.Newest()...).Losing("what only the server has").
-			OrIf("that command has compared the backup with another server", c.Remedies.Verify("--backup-store="+c.id().String(), "--local"))).Against
+	return failing("keelson backup verify has found that the keys in "+c.place+" differ from the server's", nil).Against
 }
 
 // extend notes that the chain of a timeline has reached a moment.

@@ -8,7 +8,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // Disk finds a backup directory that is not on a disk of its own.
@@ -18,8 +17,6 @@ type Disk struct {
 	DataDirs []string
 	// CheckMount is that of the destination.Directory.
 	CheckMount func() error
-	// Elsewhere returns the steps that give the store another destination.
-	Elsewhere func() []remedy.Step
 }
 
 // diskTime is how long a check waits for a share. The Auditor reports one that hangs.
@@ -65,8 +62,6 @@ func (d *Disk) Look() []condition.Condition {
 	if device == "" || !slices.ContainsFunc(d.DataDirs, func(data string) bool { return table.Of(disk.ResolvePath(data)).Device == device }) {
 		return nil
 	}
-	return []condition.Condition{{
-		Name: condition.BackupSameDisk, Plan: remedy.Do(d.Elsewhere()...),
-		Text: "the backup in " + dir + " is on the same disk as the data, so losing that disk loses both",
-	}}
+	text := "the backup in " + dir + " is on the same disk as the data, so losing that disk loses both"
+	return []condition.Condition{{Name: condition.BackupSameDisk, Text: text}}
 }

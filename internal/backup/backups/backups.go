@@ -136,7 +136,7 @@ func (b *Set) Attach(to *store.Options, server Server) {
 		o.RepairBackup = func() remedy.Plan { return diagnose.Place(b.flags.BackupDestination().String(), b.failure()) }
 	}}
 	if !server.hosted() { // a host checks the disk once for all its stores
-		offer.Check(DiskCheck(b.flags, b.remedies))
+		offer.Check(DiskCheck(b.flags))
 	}
 	to.Attach(store.Attachment{Offer: func() store.Offer { return offer }})
 }
@@ -225,8 +225,8 @@ func listSnapshots(ctx context.Context, place destination.Destination, target de
 // The code below sets up the checks of package audit, which tell keelson status whether the backups could be restored.
 
 // DiskCheck returns the check for backup_unmounted and backup_same_disk.
-func DiskCheck(flags *config.Options, remedies *restore.Remedies) condition.Check {
-	d := audit.Disk{Dir: flags.BackupDestination().Dir(), DataDirs: dataDirs(flags), CheckMount: mountCheck(flags), Elsewhere: remedies.Elsewhere}
+func DiskCheck(flags *config.Options) condition.Check {
+	d := audit.Disk{Dir: flags.BackupDestination().Dir(), DataDirs: dataDirs(flags), CheckMount: mountCheck(flags)}
 	return d.Check()
 }
 

@@ -9,7 +9,6 @@ import (
 	"cmp"
 	"context"
 	"os"
-	"os/user"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -126,25 +125,8 @@ func SiteOf(o *config.Options, ownsProcess bool) remedy.Site {
 	if ownsProcess && isService {
 		site.Service = packagedService
 		site.Alike = o.PKIDir != ""
-		if u, err := user.Current(); err == nil && u.Uid != "0" {
-			site.User, site.Dirs = u.Username, ownDirs(o)
-		}
 	}
 	return site
-}
-
-// ownDirs returns the directories of the settings, the keys and the data.
-func ownDirs(o *config.Options) (dirs []string) {
-	all := []string{o.PKIDir, o.DataDir, o.WALDir}
-	if o.ConfigFile != "" {
-		all = slices.Insert(all, 0, filepath.Dir(o.ConfigFile))
-	}
-	for _, dir := range all {
-		if dir != "" && (dir != o.DataDir || o.HasFiles()) {
-			dirs = append(dirs, restore.Absolute(dir))
-		}
-	}
-	return dirs
 }
 
 // ClientOf describes a server for the plans about its database.
