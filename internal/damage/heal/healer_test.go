@@ -89,7 +89,7 @@ func TestNoDeleteWhileMembersAreAway(t *testing.T) {
 		h, read := runHealer(t, Options{})
 		read()
 		h.Check(t.Context())
-		if all := h.Conditions.All(); len(all) != 1 || len(all[0].Plan.Steps()) != 1 || all[0].Plan[0].Steps[0].Target != string(condition.MemberAway) {
+		if all := h.Conditions.All(); len(all) != 1 || len(all[0].Plan) > 0 || !strings.Contains(all[0].Text, "not connected") {
 			t.Errorf("got %v", all)
 		}
 	})
