@@ -114,6 +114,9 @@ func (h *Hosting) CertificateCheck() condition.Check {
 // ServingProof returns the host's evidence for condition.Serves. Call Listen first.
 func (h *Hosting) ServingProof() condition.Proof { return selfcheck.HostServes(&h.opts, h.clients) }
 
+// URLProof returns the test of new connections to the host. Call Listen first.
+func (h *Hosting) URLProof() condition.Proof { return selfcheck.HostURLs(&h.opts, h.clients) }
+
 // StoresDir returns the directory that holds the stores' directories.
 func StoresDir(o config.Options) string { return filepath.Join(o.DataDir, datadir.Stores) }
 

@@ -14,7 +14,6 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/backup/archive"
-	"github.com/keelson-io/keelson/internal/backup/backups"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/cluster/pki"
@@ -43,9 +42,7 @@ type NextStart struct {
 func (n NextStart) Obstacles(ctx context.Context) []condition.Condition {
 	o := &n.Options
 	if !n.Runs && o.PKIDir != "" { // a running keeper reports its files itself
-		keeper := keeperOptionsOf(o)
-		keeper.Backup, _ = backups.Open(o) // the plan only names it
-		if plan, err := pki.CheckStart(keeper); hasLostDisk(o, err) {
+		if plan, err := pki.CheckStart(o.PKIDir, o.Machine); hasLostDisk(o, err) {
 			return []condition.Condition{n.lostDisk(ctx)}
 		} else if err != nil {
 			return selfcheck.RestartUnsafe("the next start would fail: "+err.Error(), plan).Against

@@ -12,7 +12,6 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/bubble"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 )
@@ -104,8 +103,8 @@ func TestSlowAnswerIsNotMissing(t *testing.T) {
 			w.mood.Store(mood)
 			for range 6 { // the regular checks run too
 				answer := askPromises(t, nodes[0])
-				if answer[condition.Serves].State != condition.NotKnown || nodes[0].Conditions().Holds(condition.URLUnusable) {
-					t.Fatalf("got %+v and %v", answer[condition.Serves], nodes[0].Conditions().All())
+				if answer[condition.Restart].State != condition.NotKnown || nodes[0].Conditions().Holds(condition.URLUnusable) {
+					t.Fatalf("got %+v and %v", answer[condition.Restart], nodes[0].Conditions().All())
 				}
 				time.Sleep(20 * time.Second)
 			}
@@ -117,16 +116,18 @@ func TestSlowAnswerIsNotMissing(t *testing.T) {
 }
 
 func TestOwnAddresses(t *testing.T) {
-	const notShown = "not shown"
-	for name, c := range map[string]struct{ advertised, before, after, mood, want, never string }{
-		"a new lease":       {"10.0.0.5", "10.0.0.5/24", "172.17.0.1/16 10.0.0.9/24", dropping, "--advertise-client-urls=http://10.0.0.9:70", "firewall"},
-		"a public address":  {"192.0.2.1", "192.0.2.1/24", "198.51.100.1/24", dropping, "192.0.2.1 is no longer an address of this machine", "NAT"},
-		"before the start":  {"192.0.2.1", "192.0.2.9/24", "192.0.2.9/24", dropping, "is not an address of this machine, which has 192.0.2.9", "firewall"},
-		"no address at all": {"10.0.0.5", "10.0.0.5/24", "", dropping, "which has no address on any network", "advertise"},
-		"a firewall":        {"10.0.0.5", "10.0.0.5/24", "10.0.0.5/24", dropping, "firewall", "DNS"},
-		"NAT":               {"192.0.2.1", "10.0.0.5/24", "10.0.0.9/24", dropping, notShown, ""},
-		"a load balancer":   {"10.0.0.100", "10.0.0.5/24", "10.0.0.9/24", prompt, "", ""},
-		"a virtual IP":      {"10.0.0.100", "10.0.0.5/24 10.0.0.100/32", "10.0.0.5/24", prompt, "", ""},
+	const foreign = " is not an address of this machine, which has "
+	for name, c := range map[string]struct{ advertised, before, after, mood, want string }{
+		"a new lease":                {"10.0.0.5", "10.0.0.5/24", "172.17.0.1/16 10.0.0.9/24", dropping, "10.0.0.5" + foreign + "172.17.0.1 and 10.0.0.9"},
+		"a public address":           {"192.0.2.1", "192.0.2.1/24", "10.0.0.9/24", dropping, "192.0.2.1" + foreign + "10.0.0.9"},
+		"before the start":           {"192.0.2.1", "192.0.2.9/24 10.0.0.9/24", "192.0.2.9/24 10.0.0.9/24", dropping, "192.0.2.1" + foreign + "192.0.2.9"},
+		"before it, in another net":  {"192.0.2.1", "198.51.100.9/24", "198.51.100.9/24", dropping, "192.0.2.1" + foreign + "198.51.100.9"},
+		"no address at all":          {"10.0.0.5", "10.0.0.5/24", "", dropping, "which has no address on any network"},
+		"a firewall":                 {"10.0.0.5", "10.0.0.5/24", "10.0.0.5/24", dropping, "nothing responds. The server listens on http://0.0.0.0:70"},
+		"NAT":                        {"192.0.2.1", "10.0.0.5/24", "10.0.0.9/24", dropping, ""},
+		"a load balancer":            {"10.0.0.100", "10.0.0.5/24", "10.0.0.9/24", prompt, ""},
+		"a busy machine behind that": {"10.0.0.100", "10.0.0.5/24", "10.0.0.5/24", starved, ""},
+		"a virtual IP":               {"10.0.0.100", "10.0.0.5/24 10.0.0.100/32", "10.0.0.5/24", prompt, ""},
 	} {
 		bubble.Run(t, name, func(t *testing.T) {
 			m := nt.NewMembers(t, 1)
@@ -135,16 +136,7 @@ func TestOwnAddresses(t *testing.T) {
 			n, _ := m.StartOne(t, 0, "--listen-client-urls=http://0.0.0.0:70", "--advertise-client-urls=http://"+c.advertised+":70")
 			time.Sleep(5 * time.Second)
 			w.addresses.Store(c.after)
-			if c.want == notShown {
-				assert.Equal(t, askPromises(t, n)[condition.Serves].State, condition.NotShown)
-				return
-			}
-			wantPromises(t, n, c.want, "")
-			for _, found := range askPromises(t, n)[condition.Serves].Against {
-				if strings.Contains(found.Error(), c.never) {
-					t.Errorf("%q is in: %v", c.never, found)
-				}
-			}
+			wantURLs(t, n, c.want)
 		})
 	}
 }

@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"os"
 	"strings"
@@ -23,6 +24,21 @@ func askPromises(t *testing.T, n *nt.Node) condition.Answer {
 	return n.Conditions().Ask(t.Context(), condition.Question{Effort: condition.Full, Within: 3 * time.Second})
 }
 
+// wantURLs asks a server. The text is a part of url_unusable, or "" if that condition must not hold.
+func wantURLs(t *testing.T, n *nt.Node, want string) {
+	t.Helper()
+	wantPromises(t, n, "", "") // a probe is no evidence for either
+	got := ""
+	for _, c := range n.Conditions().All() {
+		if c.Name == condition.URLUnusable {
+			got = c.Error()
+		}
+	}
+	if (got == "") != (want == "") || !strings.Contains(got, want) {
+		t.Errorf("url_unusable is %q, want %q", got, want)
+	}
+}
+
 // wantPromises asks a server. Each text is a part of the cause that breaks the promise, or "" if it must be kept.
 func wantPromises(t *testing.T, n *nt.Node, serves, restart string) {
 	t.Helper()
@@ -36,6 +52,14 @@ func wantPromises(t *testing.T, n *nt.Node, serves, restart string) {
 		if (want == "") != kept || !strings.Contains(causes, want) {
 			t.Errorf("%s is %s (%s%s), want %q", p, e.State, e.Text, causes, want)
 		}
+	}
+}
+
+// wantRestart is for a member that the others refuse, and that therefore does not serve.
+func wantRestart(t *testing.T, n *nt.Node, cause string) {
+	t.Helper()
+	if e := askPromises(t, n)[condition.Restart]; !strings.Contains(fmt.Sprint(e.Against), cause) {
+		t.Errorf("restart is %+v, want %q", e, cause)
 	}
 }
 
@@ -126,14 +150,9 @@ func TestPeerCertificateOfWrongCA(t *testing.T) {
 			if !n.Conditions().Holds(condition.CertificateUnusable) || !n.Conditions().Holds(condition.MemberAway) {
 				t.Errorf("n%d has only %v", i, n.Conditions().All())
 			}
-			for _, found := range n.Conditions().All() {
-				if strings.Contains(found.FullRemedy(), "network") {
-					t.Errorf("n%d says: %v", i, found)
-				}
-			}
 		}
-		wantPromises(t, c.nodes[0], cause, cause)
-		wantPromises(t, c.nodes[1], "certificate of n0", "unknown CA")
+		wantRestart(t, c.nodes[0], cause)
+		wantPromises(t, c.nodes[1], "", "certificate of n0")
 		c.renew(0, c.ca)
 		time.Sleep(5 * time.Second)
 		c.wantWell()
@@ -145,22 +164,22 @@ func TestFaultsBehindOpenConnections(t *testing.T) {
 		c, other := newTLSCluster(t), testcert.Root("other")
 		c.trust(0, other.PEM())
 		c.renew(0, other)
-		wantPromises(t, c.nodes[0], "unknown CA", c.dirs[0].File("ca.crt"))
+		wantPromises(t, c.nodes[0], "", "unknown CA")
 		c.trust(0, other.PEM()+c.ca.PEM())
-		wantPromises(t, c.nodes[0], "refuses this member", c.dirs[0].File("peer.crt"))
+		wantPromises(t, c.nodes[0], "", c.dirs[0].File("peer.crt"))
 
 		c.dirs[1].Revoke(c.renew(0, c.ca))
-		wantPromises(t, c.nodes[0], "n1 refuses", "n1 refuses")
-		wantPromises(t, c.nodes[1], "n0 is revoked", "n0 is revoked")
+		wantPromises(t, c.nodes[0], "", "n1 refuses")
+		wantPromises(t, c.nodes[1], "", "n0 is revoked")
 
 		c.renew(0, c.ca, func(c *testcert.Cert) { c.NotAfter = time.Now().Add(3 * time.Second) })
 		c.wantWell()
 		time.Sleep(4 * time.Second)
-		wantPromises(t, c.nodes[0], "expired", "expired")
+		wantPromises(t, c.nodes[0], "", "expired")
 		c.renew(0, c.ca)
 
 		c.wall.blocked.Store(strings.TrimPrefix(c.Peers[1], "https://"))
-		wantPromises(t, c.nodes[0], "url_unusable", c.Peers[1])
+		wantPromises(t, c.nodes[0], "", c.Peers[1]+" fails: nothing responds")
 		c.wall.blocked.Store("")
 		c.wantWell()
 		before := c.wall.dials.Load()
@@ -170,7 +189,7 @@ func TestFaultsBehindOpenConnections(t *testing.T) {
 		c.stops[0]()
 		c.dirs[0].Save("out", c.ca.Client("out", testcert.Hosts("::1")))
 		c.start(0, "--peer-client-cert-file="+c.dirs[0].File("out.crt"), "--peer-client-key-file="+c.dirs[0].File("out.key"))
-		wantPromises(t, c.nodes[0], "out.crt", "connects from")
+		wantRestart(t, c.nodes[0], "out.crt: the other side closes the connection after the TLS handshake")
 	})
 }
 
@@ -194,17 +213,16 @@ func TestRotationOfPeerCA(t *testing.T) {
 }
 
 func TestAdvertisedClientURLs(t *testing.T) {
-	const plain, secure, notShown = "http://0.0.0.0:70", "https://0.0.0.0:70", "not shown"
+	const plain, secure = "http://0.0.0.0:70", "https://0.0.0.0:70"
 	for name, c := range map[string]struct{ listen, advertise, want string }{
 		"right":         {secure, "https://127.0.0.1:70", ""},
-		"default":       {"http://127.0.0.1:70", "http://localhost:2379", notShown},
+		"default":       {"http://127.0.0.1:70", "http://localhost:2379", ""},
 		"any port":      {"http://127.0.0.1:0", "http://127.0.0.1:1", ""},
-		"wrong port":    {plain, "http://u:secret@127.0.0.1:71", "http://127.0.0.1:71 fails: connection refused"},
-		"wrong host":    {plain, "http://typo.test:70", "make DNS resolve typo.test"},
-		"wrong scheme":  {secure, "http://127.0.0.1:70", "url_unusable"},
+		"wrong port":    {plain, "http://u:secret@127.0.0.1:71", "http://127.0.0.1:71 fails: connection refused. The server listens on http://0.0.0.0:70"},
+		"wrong host":    {plain, "http://typo.test:70", "DNS gives no address for typo.test"},
+		"wrong scheme":  {secure, "http://127.0.0.1:70", "http://127.0.0.1:70 fails"},
 		"metrics port":  {plain, "http://127.0.0.1:73", "metrics"},
-		"missing name":  {secure, "https://localhost:70", "lacks the name localhost"},
-		"public":        {plain, "http://192.0.2.1:70", notShown},
+		"missing name":  {secure, "https://localhost:70", "the server's certificate lacks the name localhost. Replace"},
 		"only loopback": {"http://127.0.0.1:70", "http://192.0.2.1:70", "nothing responds"},
 	} {
 		bubble.Run(t, name, func(t *testing.T) {
@@ -216,11 +234,7 @@ func TestAdvertisedClientURLs(t *testing.T) {
 			n, _ := m.StartOne(t, 0, "--listen-client-urls="+c.listen, "--advertise-client-urls="+c.advertise,
 				"--listen-metrics-urls=http://127.0.0.1:73", "--cert-file="+d.File("s.crt"), "--key-file="+d.File("s.key"))
 			time.Sleep(5 * time.Second)
-			if c.want == notShown {
-				assert.Equal(t, askPromises(t, n)[condition.Serves].State, condition.NotShown)
-			} else {
-				wantPromises(t, n, c.want, "")
-			}
+			wantURLs(t, n, c.want)
 		})
 	}
 }
@@ -231,9 +245,9 @@ func TestURLThatAcceptsNothing(t *testing.T) {
 		bubble.Listen(t, "127.0.0.1:72")
 		n, _ := nt.NewMembers(t, 1).StartOne(t, 0, "--listen-client-urls=http://0.0.0.0:70", "--advertise-client-urls=http://127.0.0.1:72")
 		time.Sleep(5 * time.Second)
-		assert.Equal(t, askPromises(t, n)[condition.Serves].State, condition.NotKnown)
+		wantURLs(t, n, "")
 		time.Sleep(time.Minute)
-		wantPromises(t, n, "never responds. Set --advertise-client-urls=http://127.0.0.1:70", "")
+		wantURLs(t, n, "never responds. The server listens on http://0.0.0.0:70")
 	})
 }
 

@@ -137,9 +137,6 @@ func (s *starter) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		var err error
 		s.followMachineList()
-		if s.facts.Evicted {
-			s.facts.Reenroll = s.keeper.Reenroll()
-		}
 		switch step := start.Next(&s.facts); step.Action {
 		case start.Serve:
 			return nil

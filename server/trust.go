@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,7 +14,6 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/status/selfcheck"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/datastore"
 	"github.com/keelson-io/keelson/server/front"
 	"github.com/keelson-io/keelson/server/start"
 	"github.com/keelson-io/keelson/server/store"
@@ -51,12 +49,7 @@ func keeperOptionsOf(f *config.Options) pki.KeeperOptions {
 	o := pki.KeeperOptions{
 		Dir: f.PKIDir, Self: pki.Self{Name: f.Name, Address: trust.Address{ClientURL: f.AdvertiseClientURLs[secure].String()}},
 		Witness: f.Witness != "", Machine: f.Machine,
-		Installation: pki.Installation{ConfigFile: config.AbsoluteIfSet(f.ConfigFile), DataDir: config.AbsoluteIfSet(f.DataDir), Dir: selfcheck.SetUpDir(f)},
-	}
-	if f.Datastore != "" {
-		o.Installation.Datastore = cmp.Or(datastore.PublicURL(f.Datastore), "URL")
-		o.Installation.DatastoreName = f.DatastoreName
-		o.Installation.PasswordFile = config.AbsoluteIfSet(f.DatastorePasswordFile)
+		SetUpDir: selfcheck.SetUpDir(f),
 	}
 	if f.Peers != "" {
 		o.Self.PeerURL = f.AdvertisePeerURLs[0].String()

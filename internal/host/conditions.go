@@ -210,7 +210,8 @@ type ownState struct {
 func (h *Host) watchItself(ctx context.Context) func() error {
 	h.own.checks.Watch(ctx, h.checkCertificates(h.hosting.CertificateCheck()))
 	h.own.checks.Prove(ctx, condition.Restart, "the settings", h.hosting.SettingsProof())
-	h.own.checks.Prove(ctx, condition.Serves, "the client URLs", h.hosting.ServingProof())
+	h.own.checks.Prove(ctx, condition.Serves, "the TLS files", h.hosting.ServingProof())
+	h.own.checks.Prove(ctx, condition.None, "the client URLs", h.hosting.URLProof())
 	h.own.checks.Prove(ctx, condition.Restore, "the catalog", h.proveCatalog)
 	h.own.checks.Watch(ctx, h.hosting.BackupDiskCheck())
 	if h.database == nil {

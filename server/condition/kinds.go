@@ -328,8 +328,8 @@ var Kinds = []Kind{
 	{
 		Name: CertificateUnusable, Severity: Warning, Breaks: []Promise{Restart},
 		Meaning: "A TLS file cannot be read, a renewed certificate is invalid, one member rejects another member's certificate, the server cannot update the files in its `--pki-dir`, or the CA there [may not sign for it](../every-day/certificates.md#use-your-own-ca)",
-		FindOut: "which TLS file has changed, and whether that was intended",
-		Page:    "docs/every-day/security.md#renew-certificates",
+		FindOut: "which certificate, key or list of CAs has changed, and on which machine",
+		Page:    "docs/every-day/security.md#if-a-certificate-cannot-be-used",
 	},
 	{
 		Name: ClientExpiring, Severity: Warning, OfStore: true,
@@ -371,7 +371,7 @@ var Kinds = []Kind{
 		Name: URLUnusable, Severity: Warning,
 		Meaning: "New connections to an advertised URL fail. Existing connections may still work",
 		FindOut: "whether that address is still right, and what answers or blocks connections there",
-		Page:    "docs/every-day/members.md#change-an-address",
+		Page:    "docs/every-day/members.md#if-new-connections-fail",
 	},
 	{
 		Name: RestartUnsafe, Severity: Warning, Breaks: []Promise{Restart},

@@ -122,7 +122,7 @@ func (f *reloader) reload() {
 		refusal = cmp.Or(refusal, err)
 	}
 	if f.loadError == nil && refusal != nil {
-		f.loadError = &pemfile.ChangeError{Err: refusal, Unused: f.unused(onDisk), CertFile: f.paths[certFile], CAFile: f.paths[authorityFile]}
+		f.loadError = &pemfile.ChangeError{Err: refusal, Unused: f.unused(onDisk)}
 	}
 	if f.loadError == nil {
 		f.reminder.Over()

@@ -6,7 +6,6 @@ import (
 	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/internal/lineage"
 	"github.com/keelson-io/keelson/internal/protocol/peerspb"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/selfmanage"
 	"github.com/keelson-io/keelson/sqllog/mvcc"
 )
@@ -18,8 +17,6 @@ type Facts struct {
 	Ended Transition
 	// Rejoined is set if this process has already given up damaged data.
 	Rejoined bool
-	// Reenroll is the way back for a machine that was evicted. Optional.
-	Reenroll remedy.Plan
 
 	// Dir is nil while the directories must be inspected.
 	Dir *datadir.Contents

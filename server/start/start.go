@@ -147,7 +147,7 @@ func Next(f *Facts) Step {
 func (f *Facts) evicted() condition.Condition {
 	return condition.Condition{
 		Name: condition.Evicted, Text: "this machine was evicted from its cluster, or another one has joined under its name. It keeps its data, and serves no clients",
-		Plan: remedy.Do(remedy.Stop()).Or(f.Reenroll),
+		Plan: remedy.Do(remedy.Stop()),
 	}
 }
 

@@ -36,34 +36,24 @@ func certificateExpiring(t *testing.T) situation {
 }
 
 var _ = bringsAbout(condition.CertificateUnusable,
-	renewedByOtherCA(0), renewedByOtherCA(1), spoiled(".crt", os.Remove),
+	renewedByOtherCA, spoiled(".crt", os.Remove),
 	spoiled(".crt", func(path string) error { return os.WriteFile(path, []byte("no certificate"), 0o600) }),
 	spoiled(".key", func(path string) error {
 		return os.WriteFile(path, []byte(testcert.SelfSigned("other").KeyPEM()), 0o600)
 	}))
 
 // renewedByOtherCA has an operator who touches only the certificate and its key. The clients' CA has not changed.
-func renewedByOtherCA(way int) func(*testing.T) situation {
-	return func(t *testing.T) situation {
-		s, dir, ca := newServer(t), t.TempDir(), testcert.Root("ca")
-		path, first := filepath.Join(dir, "server"), ca.Server("server", testcert.Hosts("127.0.0.1"))
-		assert.OK(t, ca.Write(filepath.Join(dir, "ca")))
-		assert.OK(t, first.Write(path))
-		s.start("--cert-file="+path+".crt", "--key-file="+path+".key", "--trusted-ca-file="+filepath.Join(dir, "ca.crt"),
-			"--listen-client-urls=http://"+s.Endpoint+",https://"+ports.Address(t))
-		s.ready().awaitStatus(status.sound)
-		assert.OK(t, testcert.Root("staging").Server("server", testcert.Hosts("127.0.0.1")).Write(path))
-		earlier := map[string]string{path + ".crt": first.PEM(), path + ".key": first.KeyPEM()}
-		return situation{server: s, way: way, hands: operator.Hands{
-			remedy.ActionRenew: operator.Only(t, path+".crt", func() { assert.OK(t, ca.Server("server", testcert.Hosts("127.0.0.1")).Write(path)) }),
-			remedy.ActionPutBack: func(step remedy.Step, _ string) {
-				if earlier[step.Target] == "" {
-					t.Fatalf("%s has not changed", step.Target)
-				}
-				assert.OK(t, os.WriteFile(step.Target, []byte(earlier[step.Target]), 0o600))
-			},
-		}}
-	}
+func renewedByOtherCA(t *testing.T) situation {
+	s, dir, ca := newServer(t), t.TempDir(), testcert.Root("ca")
+	path := filepath.Join(dir, "server")
+	renew := func(by *testcert.Cert) { assert.OK(t, by.Server("server", testcert.Hosts("127.0.0.1")).Write(path)) }
+	assert.OK(t, ca.Write(filepath.Join(dir, "ca")))
+	renew(ca)
+	s.start("--cert-file="+path+".crt", "--key-file="+path+".key", "--trusted-ca-file="+filepath.Join(dir, "ca.crt"),
+		"--listen-client-urls=http://"+s.Endpoint+",https://"+ports.Address(t))
+	s.ready().awaitStatus(status.sound)
+	renew(testcert.Root("staging"))
+	return situation{server: s, hands: operator.Hands{remedy.ActionCorrect: operator.Only(t, path+".crt and "+path+".key", func() { renew(ca) })}}
 }
 
 // spoiled changes one of the TLS files. The operator has a copy of both.

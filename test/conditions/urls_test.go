@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -38,7 +37,8 @@ func socketDeleted(t *testing.T) situation {
 }
 
 func wrongPortAdvertised(t *testing.T) situation {
-	return situation{server: serve(t, "--advertise-client-urls=http://"+ports.Address(t))}
+	s := serve(t, "--advertise-client-urls=http://"+ports.Address(t))
+	return situation{server: s, byHand: func() { s.start("--advertise-client-urls=http://" + s.Endpoint).ready() }}
 }
 
 var _ = followed(map[string]func(*testing.T){
@@ -88,7 +88,8 @@ func newLeased(t *testing.T) *leased {
 	l.enter = []string{"nsenter", fmt.Sprint("--target=", holder.Pid()), "--user", "--net", "--preserve-credentials"}
 	l.Wrapper = l.enter
 	l.inside("ip", "link", "set", "lo", "up")
-	l.inside("ip", "address", "add", oldAddress+"/32", "dev", "lo")
+	l.inside("ip", "link", "add", "eth0", "up", "type", "veth")
+	l.inside("ip", "address", "add", oldAddress+"/24", "dev", "eth0")
 	return l
 }
 
@@ -123,55 +124,58 @@ func (l *leased) awaitStatus(want func(status) bool) (st status) {
 	return st
 }
 
-// getsNewAddress changes the address of a running server, calls meanwhile, and follows one way of the plan.
-func (l *leased) getsNewAddress(way int, meanwhile func()) {
-	t, url := l.t, l.scheme+oldAddress+":2379"
-	l.awaitStatus(func(st status) bool { return st.sound() && st.Keys != nil })
-	l.inside(l.client(url, "put", "k", "v")...)
-	l.inside("ip", "address", "del", oldAddress+"/32", "dev", "lo")
-	l.inside("ip", "address", "add", newAddress+"/32", "dev", "lo")
+func serves(st status) bool { return st.sound() && st.Keys != nil }
+
+// getsNewAddress changes the address of a running server, calls meanwhile, and expects the status to say so.
+func (l *leased) getsNewAddress(meanwhile func()) {
+	l.awaitStatus(serves)
+	l.inside("ip", "address", "del", oldAddress+"/24", "dev", "eth0")
+	l.inside("ip", "address", "add", newAddress+"/24", "dev", "eth0")
 	meanwhile()
 	found := l.awaitStatus(func(st status) bool { return st.has(condition.URLUnusable) }).find(condition.URLUnusable)
-	if want := oldAddress + " is no longer an address of this machine, which has " + newAddress; !strings.HasSuffix(found.Text, want) {
-		t.Errorf("the text is %q, want %q", found.Text, want)
+	if want := oldAddress + " is not an address of this machine, which has " + newAddress; !strings.HasSuffix(found.Text, want) {
+		l.t.Errorf("the text is %q, want %q", found.Text, want)
 	}
-	hands := situation{server: l.server}.everyHand()
-	setFlag := hands[remedy.ActionSet]
-	hands[remedy.ActionSet] = func(step remedy.Step, machine string) {
-		if step.File == "" {
-			setFlag(step, machine)
-			return
-		}
-		text, err := os.ReadFile(step.File)
-		assert.OK(t, err)
-		text = regexp.MustCompile(`(?m)^`+step.Target+`:.*$`).ReplaceAll(text, nil)
-		assert.OK(t, os.WriteFile(step.File, fmt.Appendf(text, "%s: %s\n", step.Target, step.Value), 0o600))
-	}
-	hands[remedy.ActionAssign] = func(step remedy.Step, _ string) { l.inside("ip", "address", "add", step.Target+"/32", "dev", "lo") }
-	hands[remedy.ActionRedirect] = func(step remedy.Step, _ string) { url = step.Value }
-	operator.Follow(t, condition.URLUnusable, found.Plan[way], hands)
-	assert.Equal(t, *l.awaitStatus(func(st status) bool { return st.sound() && st.Keys != nil }).Keys, 1)
-	l.inside(l.client(url, "put", "k", "v")...)
+}
+
+// likeContainer makes the server take its machine for a container.
+func (l *leased) likeContainer() {
+	l.Wrapper = slices.Concat(l.enter, []string{"env", "KUBERNETES_SERVICE_HOST=localhost"})
 }
 
 func TestAddressByDHCP(t *testing.T) {
 	t.Parallel()
-	for way := range 2 {
-		t.Run(fmt.Sprint("flags/", way), func(t *testing.T) {
-			t.Parallel()
-			l := newLeased(t)
-			clients, peers := "http://"+oldAddress+":2379", "http://"+oldAddress+":2380"
-			l.start("--advertise-client-urls="+clients, "--listen-client-urls=http://127.0.0.1:2379,"+clients,
-				"--listen-peer-urls="+peers, "--initial-advertise-peer-urls="+peers, "--initial-cluster=n0="+peers)
-			l.getsNewAddress(way, func() {})
-		})
-	}
-	t.Run("init, and a reboot", func(t *testing.T) {
+	t.Run("flags, and the old address comes back", func(t *testing.T) {
+		t.Parallel()
+		l, clients := newLeased(t), "http://"+oldAddress+":2379"
+		l.start("--advertise-client-urls="+clients, "--listen-client-urls=http://127.0.0.1:2379,"+clients)
+		l.getsNewAddress(func() {})
+		l.inside("ip", "address", "add", oldAddress+"/24", "dev", "eth0")
+		l.awaitStatus(serves)
+	})
+	t.Run("init, and a reboot of a container", func(t *testing.T) {
 		t.Parallel()
 		l := newLeased(t)
-		_, start := l.setUp()
-		l.getsNewAddress(1, start)
+		l.likeContainer()
+		dir, restart := l.setUp()
+		l.getsNewAddress(restart)
+		file := filepath.Join(dir, "keelson.yaml") // "Change an address" in the manual
+		text, err := os.ReadFile(file)
+		assert.OK(t, err)
+		assert.OK(t, os.WriteFile(file, []byte(strings.ReplaceAll(string(text), oldAddress, newAddress)), 0o600))
+		restart()
+		l.awaitStatus(serves)
+		l.inside(l.client("https://"+newAddress+":2379", "put", "k", "v")...)
 	})
+}
+
+// A container may be unable to reach the port that its host has published.
+func TestPublishedPortIsNoFault(t *testing.T) {
+	t.Parallel()
+	l := newLeased(t)
+	l.likeContainer()
+	l.start("--advertise-client-urls=http://192.168.1.5:2379,http://127.0.0.1:12379", "--listen-client-urls=http://0.0.0.0:2379")
+	l.awaitStatus(serves)
 }
 
 // setUp runs keelson init, and starts the server.
@@ -189,7 +193,6 @@ func TestOnlyCopyAfterInit(t *testing.T) {
 	t.Parallel()
 	l, workDir := newLeased(t), t.TempDir()
 	dir, _ := l.setUp()
-	serves := func(st status) bool { return st.sound() && st.Keys != nil }
 	l.awaitStatus(serves)
 	l.inside(l.client("https://127.0.0.1:2379", "put", "k", "v")...)
 	assert.OK(t, os.RemoveAll(filepath.Join(dir, "data")))

@@ -105,8 +105,8 @@ var _ = followed(map[string]func(*testing.T){
 		nt.AwaitBackup(t, place, s.put("lost", 1))
 		s.Kill()
 		assert.OK(t, os.Truncate(lastSegment(t, s.DataDir), 2*valueBytes))
-		restore := operator.Only(t, string(condition.BuriedWrites), func() { s.operate().takes(condition.BuriedWrites, "you need the buried writes") })
-		s.startAgain().ready().operate().with(remedy.ActionFollow, restore).takes(condition.WritesLost, "also reports")
+		s.startAgain().ready().shows(condition.WritesLost)
+		s.operate().takes(condition.BuriedWrites, "you need the buried writes")
 		s.isWellWith("k", "lost")
 	},
 

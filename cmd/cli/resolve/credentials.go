@@ -110,8 +110,7 @@ func (s *Server) CurrentConditions(now time.Time) []condition.Condition {
 		seen[text] = true
 	}
 	if s.lacksPKIDir() {
-		const note = "in a few seconds the server notices the loss, and keelson status then also shows the way without a copy"
-		add(condition.CertificateUnusable, s.Settings.PKIDir+" is gone", remedy.Do(remedy.PutBack(s.Settings.PKIDir).Noting(note)))
+		add(condition.CertificateUnusable, s.Settings.PKIDir+" is gone", remedy.Do(remedy.PutBack(s.Settings.PKIDir)))
 		return all
 	}
 	// One valid certificate is enough: after a rotation the old CA stays in the file.

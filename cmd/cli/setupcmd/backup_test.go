@@ -134,10 +134,8 @@ func rollBackRotation(t *testing.T) {
 	assert.Fails(t, err, "only a retired CA")
 
 	contains(t, a.find(condition.CAMissing).Plan[0].Loses, "writes")
-	for _, client := range a.follow(condition.CAMissing, 1, nil) {
-		assert.OK(t, a.try(client))
-	}
-	assert.OK(t, a.try(a.issue("app", t.TempDir())))
+	a.follow(condition.CAMissing, 1, nil)
+	a.renews("app")
 	a.refuses("a retired CA", old)
 }
 
@@ -152,7 +150,10 @@ func rollBackFirstStep(t *testing.T) {
 	a.start().awaitVoters("a")
 	assert.OK(t, a.try(old))
 	contains(t, a.condition(condition.CAMissing), "certificates of that CA")
-	assert.OK(t, a.try(a.follow(condition.CAMissing, 1, nil)["the client app"]))
+	a.must(CertRotateCA)
+	a.renews("app")
+	a.must(CertRotateCA, "--finish")
+	assert.Equal(t, a.condition(condition.CAMissing), "")
 }
 
 func rollBackEviction(t *testing.T) {

@@ -228,9 +228,9 @@ func (m *certServer) follow(name condition.Name, way int, more operator.Hands) (
 	hands := operator.Hands{
 		remedy.ActionRun: func(step remedy.Step, _ string) {
 			words := slices.Clone(step.Words)
-			if i := slices.Index(words, "DIR"); i >= 0 {
+			if i := slices.Index(words, "--out"); i >= 0 {
 				dir = m.t.TempDir()
-				words[i] = dir
+				words[i+1] = dir
 			}
 			m.paste(words)
 		},
@@ -256,6 +256,20 @@ func (m *certServer) follow(name condition.Name, way int, more operator.Hands) (
 	operator.Follow(m.t, name, plan[way], hands)
 	await.Until(m.t, "the end of "+string(name), func() bool { return m.condition(name) == "" })
 	return clients
+}
+
+// findsOut is for a condition that has no sure way. It repairs the fault by hand, and waits for the end of the condition.
+func (m *certServer) findsOut(name condition.Name, repair func()) {
+	m.t.Helper()
+	operator.Follow(m.t, name, m.find(name).Advice()[0], operator.Hands{remedy.ActionQuote: func(remedy.Step, string) { repair() }})
+	await.Until(m.t, "the end of "+string(name), func() bool { return m.condition(name) == "" })
+}
+
+// renews gives a client a certificate of the newest CA, and lets it connect.
+func (m *certServer) renews(client string) {
+	m.t.Helper()
+	files := m.issue(client, m.t.TempDir())
+	await.Success(m.t, "a client of the new CA", func(context.Context) error { return m.try(files) })
 }
 
 // paste runs a command of a plan as it is.

@@ -111,9 +111,8 @@ func followedRotation(t *testing.T) {
 	a.issue("gone", t.TempDir())
 	a.must(CertRevoke, "gone")
 	a.must(CertRotateCA)
-	clients := a.follow(condition.RotationUnfinished, 0, nil)
-	assert.Equal(t, len(clients), 1)
-	assert.OK(t, a.try(clients["the client app"]))
+	a.renews("app")
+	a.follow(condition.RotationUnfinished, 0, nil)
 	a.refuses("the old CA", old)
 }
 
@@ -143,13 +142,10 @@ func lostKey(t *testing.T) {
 	}
 }
 
-// lostDirectory asks for no check, because keelson status cannot do that without the directory.
 func lostDirectory(t *testing.T) {
 	a := newSite(t, "").machine("a").found()
 	dir := a.path("pki")
 	assert.OK(t, os.Rename(dir, dir+".copy"))
-	await.Until(t, "the server to notice", func() bool { return a.running.Load().Conditions().Holds(condition.CertificateUnusable) })
-	contains(t, a.find(condition.CertificateUnusable).Plan[1:].String(), "--ca CA_FILE --from OLD_DATA_DIR")
 	a.follow(condition.CertificateUnusable, 0, operator.Hands{
 		remedy.ActionPutBack: operator.Only(t, dir, func() { assert.OK(t, os.Rename(dir+".copy", dir)) }),
 	})
@@ -225,7 +221,7 @@ func unwritableDirectory(t *testing.T) {
 	s.machine("c").join(a)
 	a.awaitLog("lacks the newest list")
 	a.awaitVoters("a")
-	a.follow(condition.CertificateUnusable, 0, nil)
+	a.findsOut(condition.CertificateUnusable, func() { assert.OK(t, os.Remove(obstacle)) })
 	a.awaitVoters("a b c")
 }
 

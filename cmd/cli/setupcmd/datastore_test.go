@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"github.com/keelson-io/keelson/internal/testing/slow"
-	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
@@ -63,7 +62,8 @@ func TestPostgresWithoutMachinesAndCA(t *testing.T) {
 	old.address, fresh.address = fresh.address, old.address
 
 	old.serve() // it was not lost after all
-	old.follow(condition.Evicted, 1, map[string]string{"CA_FILE": fresh.state + "/pki/ca-and-key.pem"})
+	old.leaves()
+	old.init(database, "--ca", fresh.state+"/pki/ca-and-key.pem").want(t, 0)
 	old.serve()
 	old.wantGreeting()
 }

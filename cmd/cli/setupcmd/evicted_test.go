@@ -1,12 +1,12 @@
 package setupcmd_test
 
 import (
-	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
@@ -47,26 +47,22 @@ func (m *machine) planOf(name condition.Name) (plan remedy.Plan) {
 	return plan
 }
 
-// follow carries out one way of a plan. choices has the operator's value for each word in capitals.
-func (m *machine) follow(name condition.Name, way int, choices map[string]string, others ...*machine) {
+// leaves follows the plan of a machine that was evicted, and moves its files away.
+func (m *machine) leaves() {
 	m.t.Helper()
-	operator.Follow(m.t, name, m.planOf(name)[way], operator.Hands{
-		remedy.ActionStop: func(remedy.Step, string) { m.stop() },
-		remedy.ActionMoveAway: func(step remedy.Step, _ string) {
-			assert.OK(m.t, os.Rename(step.Target, filepath.Join(m.t.TempDir(), "away")))
-		},
-		remedy.ActionRun: func(step remedy.Step, on string) {
-			var args []string
-			for _, word := range step.Words[1:] {
-				args = append(args, cmp.Or(choices[word], word))
-			}
-			if i := slices.IndexFunc(others, func(other *machine) bool { return other.name == on }); i >= 0 {
-				choices["TOKEN"] = strings.Fields(others[i].insist(func() output { return others[i].run(args...) }))[2]
-				return
-			}
-			m.run(args...).want(m.t, 0)
-		},
-	})
+	operator.Follow(m.t, condition.Evicted, m.planOf(condition.Evicted)[0], operator.Hands{remedy.ActionStop: func(remedy.Step, string) { m.stop() }})
+	m.setAside()
+}
+
+// setAside moves the settings, the keys and the data away, as the manual says. It returns their new place.
+func (m *machine) setAside() (dir string) {
+	dir = m.t.TempDir()
+	for _, path := range []string{m.settings + "/keelson.yaml", m.state + "/pki", m.state + "/data"} {
+		if err := os.Rename(path, filepath.Join(dir, filepath.Base(path))); !errors.Is(err, fs.ErrNotExist) { // Postgres needs no data directory
+			assert.OK(m.t, err)
+		}
+	}
+	return dir
 }
 
 func TestEvictedMachineComesBack(t *testing.T) {
@@ -80,7 +76,8 @@ func TestEvictedMachineComesBack(t *testing.T) {
 	b.serve()
 	b.wantGreeting()
 	a.here("member", "evict", "b", "--yes").want(t, 0)
-	b.follow(condition.Evicted, 1, map[string]string{}, a)
+	b.leaves()
+	b.join(a.invite()).want(t, 0)
 	b.serve()
 	b.wantGreeting()
 }

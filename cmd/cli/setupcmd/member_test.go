@@ -18,7 +18,6 @@ import (
 	"github.com/keelson-io/keelson/internal/testing/sweep"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/bubble"
@@ -257,8 +256,7 @@ func unfinishedEviction(t *testing.T) {
 	_, err = c.run(MemberInvite)
 	assert.Fails(t, err, "is leaving")
 	token := a.invite() // c could have written this one into the log
-	await.Until(t, "a plan that names b", func() bool { return a.find(condition.EvictionUnfinished).Plan[0].Steps[0].Action == remedy.ActionStart })
-	a.follow(condition.EvictionUnfinished, 0, nil)
+	a.findsOut(condition.EvictionUnfinished, func() { b.start() })
 	b.awaitVoters("a b")
 	c.awaitLog("condition=evicted")
 	_, err = a.machine("d").newcomer(token).Check(t.Context())

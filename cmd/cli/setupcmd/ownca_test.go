@@ -193,7 +193,7 @@ func constrainedNames(t *testing.T) {
 
 	a.must(CertRotateCA)
 	assert.OK(t, a.try(client))
-	a.follow(condition.CertificateUnusable, 0, nil)
+	a.findsOut(condition.CertificateUnusable, func() { a.must(CertRotateCA, "--finish", "--force") })
 	assert.OK(t, a.serverCertificate().VerifyHostname("127.0.0.2"))
 	assert.Equal(t, a.condition(condition.CertificateUnusable), "")
 }
@@ -209,7 +209,10 @@ func clientsOnlyCA(t *testing.T) {
 	assert.OK(t, os.WriteFile(a.path("pki", config.PKIRecordFile), []byte(r.Encode()), 0o600))
 	a.beginEmpty().awaitVoters("a")
 	contains(t, a.condition(condition.CertificateUnusable), "lacks serverAuth")
-	a.follow(condition.CertificateUnusable, 0, nil)
+	a.findsOut(condition.CertificateUnusable, func() {
+		a.must(CertRotateCA)
+		a.must(CertRotateCA, "--finish")
+	})
 	client := a.issue("app", t.TempDir())
 	await.Success(t, "a client of the new CA", func(context.Context) error { return a.try(client) })
 	assert.Equal(t, a.condition(condition.CertificateUnusable), "")

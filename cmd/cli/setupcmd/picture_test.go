@@ -11,8 +11,6 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"os"
-	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -169,16 +167,6 @@ func TestStatusSeesTheUnit(t *testing.T) {
 	a.client("status")
 }
 
-// followShown carries out one way of the only condition that needs an operator.
-func (m *machine) followShown(shown output, way int, hands operator.Hands) {
-	m.t.Helper()
-	var status struct{ Conditions []condition.Condition }
-	assert.OK(m.t, json.Unmarshal([]byte(shown.stdout), &status))
-	found := slices.DeleteFunc(status.Conditions, func(e condition.Condition) bool { return e.Severity() == condition.Advice })
-	assert.Equal(m.t, len(found), 1)
-	operator.Follow(m.t, found[0].Name, found[0].Plan[way], hands)
-}
-
 func TestStoppedServiceWithoutItsKeys(t *testing.T) {
 	slow.Test(t)
 	t.Parallel()
@@ -192,19 +180,13 @@ func TestStoppedServiceWithoutItsKeys(t *testing.T) {
 	}
 	stop(remedy.Step{}, "")
 	write(t, a.state+"/pki/machine.key", "")
-	aside := t.TempDir()
-	a.followShown(a.run("status", "--local", "-w", "json").want(t, 1, "machine.key has no private key"), 1, operator.Hands{
-		remedy.ActionStop:     stop,
-		remedy.ActionMoveAway: func(s remedy.Step, _ string) { assert.OK(t, os.Rename(s.Target, aside+"/"+filepath.Base(s.Target))) },
-		remedy.ActionRun: func(s remedy.Step, _ string) {
-			line := strings.NewReplacer("OLD_PKI_DIR", aside+"/pki", "OLD_DATA_DIR", aside+"/data", " --dir "+a.settings, "").Replace(s.Words.String())
-			a.run(strings.Fields(line)[1:]...).want(t, 0)
-		},
-	})
+	a.run("status", "--local", "-w", "json").want(t, 1, "machine.key has no private key")
+	aside := a.setAside()
+	a.init("--ca", aside+"/pki", "--from", aside+"/data").want(t, 0)
 	a.wantGreeting()
 	stop(remedy.Step{}, "")
 	assert.OK(t, os.RemoveAll(a.state+"/pki"))
-	a.run("status", "--local", "-w", "json").want(t, 1, "a copy of the whole directory", "keelson join TOKEN", "this is the only machine")
+	a.run("status", "--local").want(t, 1, "restart_unsafe", "back")
 }
 
 func TestSpareTestsWhatALeaderNeeds(t *testing.T) {

@@ -46,13 +46,14 @@ func certificateWithoutUser(t *testing.T) {
 	assert.Equal(t, a.condition(condition.ClientsRefused), "")
 
 	denied("app")
-	a.follow(condition.ClientsRefused, 0, operator.Hands{remedy.ActionRun: func(step remedy.Step, _ string) {
-		map[string]func(string){"add": add, "grant-role": grant}[step.Words[2]](step.Words[3])
-	}})
+	a.findsOut(condition.ClientsRefused, func() {
+		add("app")
+		grant("app")
+	})
 	assert.OK(t, a.try(clients["app"]))
 
 	denied("gone")
-	a.follow(condition.ClientsRefused, 1, nil)
+	a.follow(condition.ClientsRefused, 0, nil)
 
 	denied("idle")
 	contains(t, a.condition(condition.ClientsRefused), "the client idle")

@@ -401,7 +401,12 @@ func TestWaysToTheNewerCA(t *testing.T) {
 			s.loseData("a")
 			rollBack()
 			s.systemctl("start", "a")
-			s.take("a", condition.CAMissing, "you have a copy of the newer CA", "CA_FILE", copied)
+			hands := s.hands("a", "CA_FILE", copied)
+			hands[remedy.ActionStop] = func(remedy.Step, string) {
+				s.systemctl("stop", "a")
+				a.setAside() // as keelson init would say
+			}
+			operator.Follow(t, condition.CAMissing, a.way(condition.CAMissing, "you have a copy of the newer CA"), hands)
 			s.isWellWith("first later", "a")
 			a.run("get", "first", "--endpoints=https://"+a.address, "--cacert="+app+"/ca.crt", "--cert="+app+"/client.crt", "--key="+app+"/client.key").want(t, 0)
 		},

@@ -232,17 +232,10 @@ type writer struct {
 	// names were chosen for the CAs and the address in namesBasis.
 	names      trust.ServerNames
 	namesBasis string
-	// objection is nil unless the CA's limits make a certificate useless. Any goroutine may read it.
-	objection atomic.Pointer[objection]
+	// objection says why the CA's limits make a certificate useless, or holds nil. Any goroutine may read it.
+	objection atomic.Pointer[error]
 	// durable is set while the record's file is known to be synced.
 	durable bool
-}
-
-// objection says why the CA's limits make a certificate useless.
-type objection struct {
-	error
-	// address is set if only an advertised address is forbidden. rotatable is set if the CA may sign a successor.
-	address, rotatable bool
 }
 
 // adminName makes the commands with --local work when authentication is on. The machine has the CA's key in any case.
@@ -330,12 +323,7 @@ func (w *writer) serverNames(r *trust.Record) trust.ServerNames {
 	own := r.Machines[w.keyID]
 	if basis := fmt.Sprint(w.ca.ID(), r.TrustedCAs(), own.ClientURL); basis != w.namesBasis {
 		w.names, w.namesBasis = r.ServerNames(w.ca, own.Name, append([]string{own.ClientHost()}, w.hosts...)), basis
-		var found *objection
-		unfit := cmp.Or(w.ca.CheckServing(), w.ca.CheckIssuing())
-		if err := cmp.Or(unfit, w.names.Check()); err != nil {
-			found = &objection{error: err, address: unfit == nil, rotatable: w.ca.CheckRotation() == nil}
-		}
-		w.objection.Store(found)
+		w.objection.Store(new(cmp.Or(w.ca.CheckServing(), w.ca.CheckIssuing(), w.names.Check())))
 	}
 	return w.names
 }

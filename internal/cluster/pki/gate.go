@@ -164,14 +164,17 @@ func (k *Keeper) uses(r *trust.Record) (all []Use) {
 	return all
 }
 
-// endingClients describes the certificates that end soon, and are in use or have no successor. It also returns their clients' names.
-func (k *Keeper) endingClients(r *trust.Record) (text string, names []string) {
+// mostClients limits the clients that a text names.
+const mostClients = 5
+
+// endingClients describes the certificates that end soon, and are in use or have no successor. It also returns the first client's name.
+func (k *Keeper) endingClients(r *trust.Record) (text, first string) {
 	now := k.system.Now()
 	var texts []string
 	add := func(c trust.Client) {
 		if ending := c.Ending(now); ending != "" {
 			texts = append(texts, fmt.Sprintf("the certificate of the client %s %s", human.PrintableName(c.Name), ending))
-			names = append(names, c.Name)
+			first = min(cmp.Or(first, c.Name), c.Name)
 		}
 	}
 	for _, c := range r.Clients {
@@ -188,9 +191,7 @@ func (k *Keeper) endingClients(r *trust.Record) (text string, names []string) {
 	if texts = slices.Compact(texts); len(texts) > mostClients {
 		texts = append(texts[:mostClients], "keelson cert list shows more")
 	}
-	slices.Sort(names)
-	names = slices.Compact(names)
-	return strings.Join(texts, ", and "), names[:min(len(names), mostClients)]
+	return strings.Join(texts, ", and "), first
 }
 
 // Side returns the TLS configuration for a client that asks for Protocol, or nil. Only the port of trust.Address.ForMachines has one.

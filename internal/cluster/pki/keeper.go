@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -19,8 +18,6 @@ import (
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/server/config"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/selfmanage"
 )
 
@@ -31,8 +28,8 @@ const checkInterval = 5 * time.Second
 type KeeperOptions struct {
 	Dir  string
 	Self Self
-	// Installation completes the commands of the plans.
-	Installation Installation
+	// SetUpDir is the --dir of the commands in plans, or "".
+	SetUpDir string
 	// Hosts are the names and addresses at which clients reach the server.
 	Hosts []string
 	// Witness is set if two machines make a pair.
@@ -74,10 +71,8 @@ type Keeper struct {
 	backup   backupState
 	absences absences
 	arrivals arrivals
-	// unreached has the KeyID of each machine to which the last exchange could not connect.
-	unreached sync.Map
-	refusals  logging.RateLimit
-	stop      func()
+	refusals logging.RateLimit
+	stop     func()
 }
 
 // OpenKeeper reads the directory, and renews what is outdated. The caller must call Close.
@@ -206,27 +201,23 @@ func (k *Keeper) check(context.Context) (found []condition.Condition) {
 		found = append(found, c)
 	}
 	r := k.known.Load()
-	if o := k.files.objection.Load(); o != nil { // it is no Failure, which would prevent a rotation
-		found = append(found, condition.Condition{Name: condition.CertificateUnusable, Text: o.Error(), Plan: k.liftObjection(r, o)})
+	if o := *cmp.Or(k.files.objection.Load(), new(error)); o != nil { // it is no Failure, which would prevent a rotation
+		found = append(found, condition.Condition{Name: condition.CertificateUnusable, Text: o.Error()})
 	}
 	found = append(found, k.checkBackup(r)...)
 	if r.Rotating() {
 		found = append(found, condition.Condition{
 			Name: condition.RotationUnfinished, Text: "a CA rotation has begun, and the old CA is still trusted",
-			Plan: k.finishRotation(r),
+			Plan: k.finishRotation(),
 		})
 	}
 	if leaving := r.Leaving(); len(leaving) > 0 {
 		found = append(found, condition.Condition{
 			Name: condition.EvictionUnfinished, Text: "the eviction of " + trust.Names(leaving) + " has not finished, so that key is still trusted",
-			Plan: k.finishEviction(r),
 		})
 	}
-	if text, names := k.endingClients(r); text != "" {
-		found = append(found, condition.Condition{
-			Name: condition.ClientExpiring, Text: text,
-			Plan: k.renewOrRevoke(names),
-		})
+	if text, first := k.endingClients(r); text != "" {
+		found = append(found, condition.Condition{Name: condition.ClientExpiring, Text: text, Plan: k.renewOrRevoke(first)})
 	}
 	return found
 }
@@ -238,22 +229,18 @@ func (k *Keeper) Failure() (_ condition.Condition, failing bool) {
 	switch unsaved, unmerged := *k.unsaved.Load(), *cmp.Or(k.unmerged.Load(), new(error)); {
 	case unreadable != nil:
 		c.Text = "this machine's keys cannot be read, so the next start would fail: " + unreadable.Error()
-		c.Plan = k.recoverKeys(unreadable)
+		c.Plan = recoverFiles(k.o.Dir, unreadable)
 	case k.known.Load().Machines[k.keyID].Address != k.o.Self.Address:
 		c.Text = "the cluster knows this machine by a different address than the one in its settings: " + k.known.Load().Machines[k.keyID].ForMachines()
-		c.Plan = remedy.Do(remedy.StopOther("any copy of this machine that runs at that address"), remedy.Restart())
 	case errors.Is(unsaved, trust.ErrNoKey):
 		c.Text = unsaved.Error() + ", so it cannot renew its certificate"
-		c.Plan = k.obtainCA(k.known.Load())
 	case unsaved != nil:
 		c.Text = "the certificates and the list of machines cannot be kept up to date: " + unsaved.Error()
 		c.Plan = k.makeWritable(unsaved)
 	case errors.Is(unmerged, trust.ErrForeign):
 		c.Text = "the store was set up with a different CA than the one in " + k.o.Dir + ", so certificates cannot be issued or revoked, and members cannot be changed"
-		c.Plan = k.leaveForeignRecord()
 	case unmerged != nil:
 		c.Text = "the log's record of certificates cannot be used: " + unmerged.Error()
-		c.Plan = remedy.Do(remedy.Upgrade(), remedy.Restart())
 	}
 	return c, c.Text != ""
 }
@@ -283,9 +270,6 @@ const retryPause = time.Second
 func (k *Keeper) Follow(ctx context.Context, log Log) error {
 	k.log.Store(&log)
 	defer k.log.Store(nil)
-	watching, stop := context.WithCancel(ctx)
-	defer stop()
-	go k.watchKey(watching)
 	for {
 		var retry <-chan time.Time
 		if done := k.reconcile(ctx, log); !done {
@@ -299,21 +283,6 @@ func (k *Keeper) Follow(ctx context.Context, log Log) error {
 			return nil
 		case <-k.changed:
 		case <-retry:
-		}
-	}
-}
-
-// keyInterval is the time between two looks of watchKey.
-const keyInterval = 2 * time.Second
-
-// watchKey runs the checks when this machine's key is gone, or back. Without that key, keelson status cannot ask for them.
-func (k *Keeper) watchKey(ctx context.Context) {
-	for had := true; wait.Sleep(ctx, keyInterval); {
-		if has := exists(filepath.Join(k.o.Dir, config.PKIKeyFile)); has != had {
-			had = has
-			bounded, cancel := context.WithTimeout(ctx, keyInterval)
-			k.o.Conditions.Refresh(bounded)
-			cancel()
 		}
 	}
 }
@@ -432,9 +401,6 @@ func (k *Keeper) keepExchanging(ctx context.Context) {
 			if k.absences.watch(to.KeyID); reached || !led { // a server without a leader may be the one that is cut off
 				k.absences.reset(to.KeyID)
 			}
-			if reached {
-				k.unreached.Delete(to.KeyID)
-			}
 			if to.KeyID == k.keyID || !r.Trusts(k.keyID) || reached {
 				continue
 			}
@@ -456,11 +422,6 @@ func (k *Keeper) exchange(ctx context.Context, to trust.Contact) {
 	resp, err := call(exchangeRequest{Fingerprint: trust.Fingerprint([]byte(k.known.Load().Encode()))})
 	if err == nil {
 		k.absences.reset(to.KeyID)
-	}
-	if isUnavailable(err) && !mayPass(err) {
-		k.unreached.Store(to.KeyID, nil)
-	} else {
-		k.unreached.Delete(to.KeyID)
 	}
 	if errors.Is(err, ErrEvicted) {
 		r := k.known.Load().Clone()

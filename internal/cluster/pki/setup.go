@@ -186,8 +186,13 @@ func (d *Dir) StandingIn(ctx context.Context, token trust.Token) (standing Stand
 func (d *Dir) ServerRuns(ctx context.Context) bool { return d.answers(ctx, d.record.Machines[d.keyID]) }
 
 // Others returns the names of the other active machines.
-func (d *Dir) Others() []string {
-	return namesOf(slices.DeleteFunc(d.record.Staying(), func(m trust.Machine) bool { return m.ID() == d.keyID }))
+func (d *Dir) Others() (names []string) {
+	for _, m := range d.record.Staying() {
+		if m.ID() != d.keyID {
+			names = append(names, m.Name)
+		}
+	}
+	return names
 }
 
 // Replaces reports whether this machine has taken the place of one with its name.

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/human"
-	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/cluster/trust"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
@@ -93,9 +92,14 @@ func firstToExpire(all []*x509.Certificate) []*x509.Certificate {
 	return ends
 }
 
-// invalidOn reports whether the sockets use an invalid certificate. A file that they have refused is not in use.
-func (c certificateFiles) invalidOn(sockets front.Endpoints) bool {
-	return c.anyInvalid() && !errors.Is(sockets.CheckTLS(), listen.ErrRenewalRefused)
+// proveValid returns a proof that fails while the sockets use an invalid certificate. A file that they have refused is not in use.
+func (c certificateFiles) proveValid(sockets func() front.Endpoints) condition.Proof {
+	return func(context.Context, condition.Effort) condition.Evidence {
+		if c.anyInvalid() && !errors.Is(sockets().CheckTLS(), listen.ErrRenewalRefused) {
+			return condition.KeptUnless(c.expiring()...)
+		}
+		return condition.KeptUnless()
+	}
 }
 
 func (c certificateFiles) anyInvalid() bool {
@@ -127,39 +131,32 @@ func (c certificateFiles) expiring() []condition.Condition {
 	}}
 }
 
-// renewal knows that the operator does not write the files in --pki-dir.
+// renewal knows that the server renews the files in --pki-dir by itself, except for a CA.
 func (c certificateFiles) renewal(due map[*x509.Certificate]string) remedy.Plan {
 	if !c.kept {
 		return health.Renewal(time.Now(), due)
 	}
-	plan := remedy.Do(remedy.Follow(condition.CertificateUnusable).Noting("the server renews its certificates as soon as it can"))
 	for cert := range due {
-		if time.Until(cert.NotBefore) > 0 {
-			return remedy.Do(remedy.SetClock())
-		}
-		if cert.IsCA {
+		if cert.IsCA && time.Since(cert.NotBefore) > 0 {
 			rotate := remedy.Run("begin a rotation of the CA", remedy.Keelson(c.setUpDir, "cert", "rotate-ca")...)
-			plan = remedy.Do(rotate.Noting("that command says how to finish it"))
+			return remedy.Do(rotate.Noting("that command says how to finish it"))
 		}
 	}
-	return plan
+	return nil
 }
 
 // unusable finds bad files. Package listen goes on with what it had, so only the next start would show them.
 func (c certificateFiles) unusable() []condition.Condition {
-	paths := slices.Concat(c.chains, c.authorities, c.others)
 	err := c.reload()
-	switch change, isOfChange := errors.AsType[*pemfile.ChangeError](err); {
-	case err == nil, outOfFiles(err): // url_unusable reports the latter
+	if err == nil || outOfFiles(err) { // url_unusable reports the latter
 		return nil
-	case isOfChange && errors.Is(err, listen.ErrRenewalRefused):
-		return []condition.Condition{{Name: condition.CertificateUnusable, Text: err.Error(), Plan: health.RepairRenewal(change)}}
-	default:
-		return []condition.Condition{{
-			Name: condition.CertificateUnusable, Text: "the TLS files can no longer be used, so the next start would fail: " + err.Error(),
-			Plan: health.RepairTLS(err, paths...),
-		}}
 	}
+	text := err.Error()
+	if !errors.Is(err, listen.ErrRenewalRefused) {
+		text = "the TLS files can no longer be used, so the next start would fail: " + text
+	}
+	plan := health.RepairTLS(err, slices.Concat(c.chains, c.authorities, c.others)...)
+	return []condition.Condition{{Name: condition.CertificateUnusable, Text: text, Plan: plan}}
 }
 
 // DescribeExpiry returns words such as "expires in 3 days", or "" if the certificate is valid, and has enough time left.

@@ -8,20 +8,16 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/url"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/keelson-io/keelson/internal/base/pemfile"
 	"github.com/keelson-io/keelson/internal/cluster"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/front"
-	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/listen"
 	"github.com/keelson-io/keelson/server/peer"
-	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // This file shows that a member could connect to the others again. Open connections hide a changed certificate, firewall or DNS record.
@@ -32,24 +28,21 @@ import (
 // answerTimeout limits the call that tells a member that is down from one that takes no new connections.
 const answerTimeout = 500 * time.Millisecond
 
-// errWrongSource stands for a connection that is closed right after the TLS handshake. A member sends no alert for that check.
-var errWrongSource = errors.New("it probably lacks the address that this member connects from")
+// errDismissed is how a member refuses a certificate that lacks the caller's address. It sends no alert for that check.
+var errDismissed = errors.New("the other side closes the connection after the TLS handshake")
 
-// peerProof has the state of that proof, for one promise.
+// peerProof has the state of that proof.
 type peerProof struct {
 	cluster *cluster.Cluster
-	name    string // of this member
 	tls     front.PeerTLS
-	promise condition.Promise
 	// pinned is set if the members know each other by their keys, as after keelson init.
 	pinned bool
 	// accepted is the last configuration that another member has accepted.
 	accepted *tls.Config
 }
 
-func (s Server) provePeerURLs(c *cluster.Cluster, promise condition.Promise) condition.Proof {
-	flags := s.Front.Network.Flags
-	p := &peerProof{cluster: c, name: flags.Name, tls: s.PeerTLS, promise: promise, pinned: flags.PKIDir != ""}
+func (s Server) provePeerURLs(c *cluster.Cluster) condition.Proof {
+	p := &peerProof{cluster: c, tls: s.PeerTLS, pinned: s.Front.Network.Flags.PKIDir != ""}
 	return sparingly(p.prove, func() string {
 		contacts, _ := c.Contacts()
 		if slices.ContainsFunc(contacts, func(to cluster.Contact) bool { return !to.Connected && usesTLS(to) }) {
@@ -68,30 +61,22 @@ func (p *peerProof) prove(ctx context.Context) condition.Evidence {
 	contacts, dialing := p.cluster.Contacts()
 	contacts = slices.DeleteFunc(contacts, func(to cluster.Contact) bool { return !to.Connected && !usesTLS(to) })
 	probe := func(ctx context.Context, to cluster.Contact) error { return probePeer(ctx, dialing, to) }
-	errs := probeRound[cluster.Contact]{dialing.Machine, probeTimeout, probe}.run(ctx, contacts)
-	var faults []condition.Condition
-	var doubts []condition.Evidence
+	errs, ok := probeRound[cluster.Contact]{dialing.Machine, probeTimeout, probe}.run(ctx, contacts)
+	all := []condition.Evidence{condition.KeptUnless()}
 	for i, to := range contacts {
 		if errs[i] == nil {
 			p.accepted = config
-		} else if late(errs[i]) {
-			if to.Connected && p.stillAnswers(ctx, to) {
-				doubts = append(doubts, lateProbe(to.Name+" at "+withoutSecrets(to.URL), errs[i]))
-			}
-		} else if c, ok := p.fault(ctx, to, errs[i]); ok && c.Causes != nil {
-			faults = slices.Insert(faults, 0, c)
-		} else if ok {
-			faults = append(faults, c)
+		} else {
+			all = append(all, p.judge(ctx, to, errs[i]))
 		}
 	}
-	untested := p.accepted != config && !p.tls.Files.SelfSigns() && slices.ContainsFunc(contacts, usesTLS)
-	switch {
-	case outOfTime(ctx):
+	if !ok || outOfTime(ctx) {
 		return probesCutShort
-	case len(faults) == 0 && untested && p.promise == condition.Restart:
-		return condition.Evidence{State: condition.NotKnown, Text: "no other member is up to test the peer certificate"}
 	}
-	return condition.Weigh(append(doubts, condition.KeptUnless(faults...))...) // keeps the first of each name
+	if p.accepted != config && !p.tls.Files.SelfSigns() && slices.ContainsFunc(contacts, usesTLS) {
+		all = append(all, condition.Evidence{State: condition.NotKnown, Text: "no other member has accepted the peer certificate yet"})
+	}
+	return condition.Weigh(all...)
 }
 
 func probePeer(ctx context.Context, dialing peer.Dialing, to cluster.Contact) error {
@@ -101,28 +86,24 @@ func probePeer(ctx context.Context, dialing peer.Dialing, to cluster.Contact) er
 	}
 	defer conn.Close()
 	if err = greet(ctx, conn); hungUp(err) && usesTLS(to) {
-		return errors.Join(errWrongSource, err)
+		return errors.Join(errDismissed, err)
 	}
 	return err
 }
 
-// fault returns the condition for a failed probe, or false if the member is just down.
-func (p *peerProof) fault(ctx context.Context, to cluster.Contact, err error) (condition.Condition, bool) {
-	// A stranger's certificate says nothing about the member. Go checks the name before the CA.
-	stranger := p.pinned && (errors.As(err, new(x509.HostnameError)) || errors.As(err, new(x509.UnknownAuthorityError)))
-	if c, ok := p.certificateFault(to, err); ok && !stranger {
-		if !to.Connected {
-			c.Causes = []condition.Name{condition.MemberAway, condition.NoLeader, condition.AwaitsPartner}
-		}
-		return c, true
-	}
+// judge returns the evidence of a failed probe. A member that refuses a handshake runs. Any other must show that on an open connection.
+func (p *peerProof) judge(ctx context.Context, to cluster.Contact, err error) condition.Evidence {
 	target := to.Name + " at " + withoutSecrets(to.URL)
-	if alertIn(err) != "" {
-		const note = "all members need a TLS version and a cipher suite in common"
-		return urlUnusable(target, err, remedy.Do(
-			remedy.Correct("--tls-min-version, --tls-max-version or --cipher-suites").Noting(note), remedy.Restart())), true
+	switch text := p.describeRefusal(to, err); {
+	case text != "":
+		return condition.KeptUnless(condition.Condition{Name: condition.CertificateUnusable, Text: text})
+	case alertIn(err) != "":
+	case !to.Connected || !p.stillAnswers(ctx, to):
+		return condition.KeptUnless()
+	case late(err):
+		return lateProbe(target)
 	}
-	return urlUnusable(target, err, p.reach(to, err)), to.Connected && p.stillAnswers(ctx, to)
+	return condition.KeptUnless(urlUnusable(target, err))
 }
 
 func (p *peerProof) stillAnswers(ctx context.Context, to cluster.Contact) bool {
@@ -131,57 +112,27 @@ func (p *peerProof) stillAnswers(ctx context.Context, to cluster.Contact) bool {
 	return p.cluster.StillAnswers(ctx, to.ID)
 }
 
-// reach returns the plan for a member that answers on an open connection, but takes no new one. It runs, so it listens.
-func (p *peerProof) reach(to cluster.Contact, err error) remedy.Plan {
-	const note = "until then the members stay connected only as long as neither restarts"
-	address := withoutSecrets(to.URL)
-	if u, err := url.Parse(to.URL); err == nil && u.Host != "" {
-		address = u.Host
-	}
-	relisten := []remedy.Step{remedy.Set("listen-peer-urls", "URL").On(to.Name).Noting("it must cover " + address), remedy.Restart().On(to.Name)}
-	switch lookup := failedLookup(err); {
-	case lookup != nil:
-		return remedy.Do(remedy.Resolve(lookup.Name, "the address of "+to.Name).Noting(note))
-	case keptOut(err):
-		return remedy.If(to.Name+" listens at that address", remedy.Open(address, p.name).On(to.Name).Noting(note)).OrIf("its peer URL has changed", relisten...)
-	case errors.Is(err, syscall.ENETUNREACH):
-		return remedy.Do(remedy.Correct("the route to " + address).Noting(note))
-	}
-	return remedy.If("a proxy has that address", remedy.Redirect("the proxy", "the peer port of "+to.Name)).OrIf("the peer URL has changed", relisten...)
-}
-
-func (p *peerProof) certificateFault(to cluster.Contact, err error) (condition.Condition, bool) {
+// describeRefusal says which side has refused which certificate, or returns "". The error does not show whether the certificate or the
+// other side's list of CAs is wrong.
+func (p *peerProof) describeRefusal(to cluster.Contact, err error) string {
 	files := p.tls.Files
-	own := cmp.Or(files.ClientCertFile, files.CertFile, "--peer-cert-file")
-	theirs := func(with string) remedy.Step {
-		return remedy.Renew("the peer certificate", with).On(to.Name).Noting(health.NoRestart)
-	}
-	correct := func(path string) remedy.Step { return remedy.Correct(path).Noting(health.NoRestart) }
-	trust := func(path string) remedy.Step {
-		return remedy.Correct(path).Noting("that certificate's CA is needed besides the present ones, on which other members and clients may depend. " + remedy.Capital(health.NoRestart))
-	}
-	c := condition.Condition{Name: condition.CertificateUnusable}
 	switch {
+	case p.pinned && (errors.As(err, new(x509.HostnameError)) || errors.As(err, new(x509.UnknownAuthorityError))):
+		return "" // a stranger's certificate says nothing about the member. Go checks the name before the CA
 	case errors.Is(err, listen.ErrRevoked):
-		c.Text = "the peer certificate of " + to.Name + " is revoked by " + files.CRLFile
-		c.Plan = remedy.Do(theirs("")).OrIf("it was revoked by mistake", correct(files.CRLFile))
+		return "the peer certificate of " + to.Name + " is revoked by " + files.CRLFile
 	case errors.Is(err, listen.ErrClientRejected):
-		c.Text = "the peer certificate of " + to.Name + " has none of the allowed names"
-		c.Plan = remedy.Do(theirs("one that has a name from --peer-cert-allowed-cn or --peer-cert-allowed-hostname"))
+		return "the peer certificate of " + to.Name + " has none of the allowed names"
 	case errors.As(err, new(*tls.CertificateVerificationError)):
-		c.Text = "this member refuses the peer certificate of " + to.Name + ": " + pemfile.DescribeDistrust(err)
-		if c.Plan = remedy.Do(theirs("a valid one")); !p.pinned {
-			c.Plan = c.Plan.OrIf("that certificate is right", trust(cmp.Or(files.TrustedCAFile, "--peer-trusted-ca-file")))
-		}
-	case errors.Is(err, errWrongSource), strings.Contains(alertIn(err), "certificate"):
-		c.Text = "the member " + to.Name + " refuses this member's certificate in " + own + ": " + cmp.Or(alertIn(err), errWrongSource.Error())
+		return "this member refuses the peer certificate of " + to.Name + ": " + pemfile.DescribeDistrust(err)
+	case errors.Is(err, errDismissed), strings.Contains(alertIn(err), "certificate"):
 		if flaw := p.tls.Client.Flaw(); flaw != nil {
-			c.Text = "the member " + to.Name + " refuses this member: " + flaw.Error()
+			return "the member " + to.Name + " refuses this member, and " + flaw.Error()
 		}
-		c.Plan = remedy.Do(remedy.Renew(own, "a valid certificate").Noting(health.NoRestart)).
-			OrIf("that certificate is right", trust("the peer CAs or the revocation list").On(to.Name))
+		own := cmp.Or(files.ClientCertFile, files.CertFile, "--peer-cert-file")
+		return "the member " + to.Name + " refuses this member, whose certificate is in " + own + ": " + cmp.Or(alertIn(err), errDismissed.Error())
 	}
-	return c, c.Text != ""
+	return ""
 }
 
 // alertIn returns the text of the TLS alert that the other side has sent, or "". Package tls does not export the type.

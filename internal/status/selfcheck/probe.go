@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/url"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -23,8 +24,8 @@ import (
 // In this package a probe is a new connection that ends as soon as the server has answered. The kernel completes a TCP handshake even for a server that
 // accepts nothing, so a dial alone proves too little. A probe ends before gRPC sees it. So it is in no metric, and causes no warning.
 //
-// A slow answer is not a missing one. A probe is late if it has run out of time after it has connected, while it waits for DNS, or
-// while this process gets too little CPU time. A late probe leaves the promise unknown, and is no fault of its URL.
+// A slow answer is not a missing one. A probe is late if it has run out of time after it has connected, or while it waits for DNS.
+// A late probe leaves the result unknown, and is no fault of its URL.
 
 const (
 	// probeTimeout limits both attempts at one URL. It leaves a status the time to examine a failure.
@@ -43,7 +44,6 @@ const (
 
 var (
 	errNotGRPC = errors.New("the response is not gRPC")
-	errStarved = errors.New("this machine is too busy")
 	errAtLimit = errors.New("the server has as many connections as its limit of open files allows")
 
 	probesCutShort = condition.Evidence{State: condition.NotKnown, Text: "the test of new connections has not finished in time"}
@@ -57,14 +57,12 @@ type probeRound[T any] struct {
 	probe  func(context.Context, T) error
 }
 
-// run probes all targets at once, and returns an error or nil for each. The errors mean nothing if ctx has ended.
-func (r probeRound[T]) run(ctx context.Context, targets []T) []error {
-	errs := make([]error, len(targets))
-	if len(targets) == 0 {
-		return errs
-	}
-	lost := measureStarving(ctx, r.machine)
-	ctx, cancel := context.WithTimeout(ctx, r.within)
+// run probes all targets at once, and returns an error or nil for each. It returns false if the errors mean nothing, because the caller
+// or this process has had too little time.
+func (r probeRound[T]) run(caller context.Context, targets []T) (errs []error, ok bool) {
+	errs = make([]error, len(targets))
+	lost := measureStarving(caller, r.machine)
+	ctx, cancel := context.WithTimeout(caller, r.within)
 	defer cancel()
 	var all sync.WaitGroup
 	for i, target := range targets {
@@ -77,15 +75,10 @@ func (r probeRound[T]) run(ctx context.Context, targets []T) []error {
 		})
 	}
 	all.Wait()
-	if lost() < starvedAfter {
-		return errs
-	}
-	for i, err := range errs {
-		if timedOut(err) || hungUp(err) { // the other side gives up on a slow handshake
-			errs[i] = errors.Join(errStarved, err)
-		}
-	}
-	return errs
+	// The other side gives up on a slow handshake. A dial needs less CPU time than a whole probe, so it has had enough if any probe has.
+	explained := func(err error) bool { return late(err) || hungUp(err) || timedOut(err) && !slices.Contains(errs, nil) }
+	starved := lost() >= starvedAfter && slices.ContainsFunc(errs, explained)
+	return errs, !starved && !outOfTime(caller)
 }
 
 // measureStarving returns a function that ends the measurement, and returns the time that this process has waited for a CPU.
@@ -124,24 +117,12 @@ func failedLookup(err error) *net.DNSError {
 
 // late reports whether a probe may only have been too impatient.
 func late(err error) bool {
-	return errors.Is(err, errStarved) || timedOut(err) && (failedDial(err) == nil || failedLookup(err) != nil)
-}
-
-// keptOut reports whether a connection was dropped or refused, as a firewall does.
-func keptOut(err error) bool {
-	failed := failedDial(err)
-	return failed != nil && failed.Net != "unix" && failedLookup(err) == nil && !outOfFiles(err) && !errors.Is(err, syscall.ENETUNREACH)
+	return timedOut(err) && (failedDial(err) == nil || failedLookup(err) != nil)
 }
 
 // lateProbe returns the evidence of a late probe.
-func lateProbe(target string, err error) condition.Evidence {
-	text := target + " takes new connections, but is slow to respond"
-	if lookup := failedLookup(err); lookup != nil {
-		text = "DNS is slow to respond for " + lookup.Name
-	} else if errors.Is(err, errStarved) {
-		text = "this machine is too busy to test new connections"
-	}
-	return condition.Evidence{State: condition.NotKnown, Text: text}
+func lateProbe(target string) condition.Evidence {
+	return condition.Evidence{State: condition.NotKnown, Text: "a new connection to " + target + " is slow"}
 }
 
 // outOfTime reports whether ctx has ended. A dial can notice the deadline a moment before ctx.Err does.
@@ -211,7 +192,7 @@ func outOfFiles(err error) bool {
 	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, errAtLimit)
 }
 
-// describeProbe returns the cause of a failed probe. It omits the source port, because a condition is logged whenever its text changes.
+// describeProbe returns the error of a probe. It omits the source port, because a condition is logged whenever its text changes.
 func describeProbe(err error) string {
 	if lookup := failedLookup(err); lookup != nil {
 		return "DNS gives no address for " + lookup.Name
@@ -229,20 +210,25 @@ func describeProbe(err error) string {
 	return err.Error()
 }
 
-// withoutSecrets returns a URL without its user, password and query.
-func withoutSecrets(text string) string {
-	u, err := url.Parse(text)
-	if err != nil {
-		return "a malformed URL"
+// withoutSecrets returns a list of URLs without their users, passwords and queries.
+func withoutSecrets(urls ...string) string {
+	var all []string
+	for _, text := range urls {
+		u, err := url.Parse(text)
+		if err != nil {
+			return "a malformed URL"
+		}
+		u.User, u.RawQuery, u.Fragment = nil, "", ""
+		all = append(all, u.String())
 	}
-	u.User, u.RawQuery, u.Fragment = nil, "", ""
-	return u.String()
+	return remedy.List(all)
 }
 
 // urlUnusable returns the condition for a failed probe.
-func urlUnusable(target string, err error, plan remedy.Plan) condition.Condition {
+func urlUnusable(target string, err error) condition.Condition {
+	c := condition.Condition{Name: condition.URLUnusable, Text: "a new connection to " + target + " fails: " + describeProbe(err)}
 	if outOfFiles(err) {
-		plan = remedy.If("clients hold connections that they do not need", remedy.StopOther("those clients")).Or(remedy.Do(remedy.RaiseLimit(), remedy.Restart()))
+		c.Plan = remedy.Do(remedy.RaiseLimit(), remedy.Restart()).OrIf("clients hold connections that they do not need", remedy.StopOther("those clients"))
 	}
-	return condition.Condition{Name: condition.URLUnusable, Text: "a new connection to " + target + " fails: " + describeProbe(err), Plan: plan}
+	return c
 }

@@ -45,8 +45,8 @@ func (s Server) AddConnections(to *store.Offer) {
 	to.Check(all.check)
 
 	urls := newClientProof(f, func() (front.Endpoints, bool) { return s.Front.Endpoints, s.Front.Accepting() })
-	urls.advertiseBound, urls.members, urls.atLimit = s.AdvertiseBound, group.Members, s.Front.AtLimit
-	to.Prove(condition.Serves, "the client URLs", urls.proof())
+	urls.advertiseBound, urls.atLimit = s.AdvertiseBound, s.Front.AtLimit
+	to.Prove(condition.None, "the client URLs", urls.proof())
 	to.Prove(condition.Restart, "the TLS files", func(context.Context, condition.Effort) condition.Evidence {
 		return condition.KeptUnless(all.unusable()...)
 	})
@@ -54,19 +54,13 @@ func (s Server) AddConnections(to *store.Offer) {
 	// An expired peer certificate matters only if there are peers, and the proof of the peer URLs then finds it.
 	var clients certificateFiles
 	clients.add(config.TLS{CertFile: f.ClientTLS.CertFile, TrustedCAFile: f.ClientTLS.TrustedCAFile}, slices.Concat(f.ListenClientURLs, f.ListenClientHTTPURLs))
-	unexpired := func(context.Context, condition.Effort) condition.Evidence {
-		if clients.invalidOn(s.Front.Endpoints) {
-			return condition.KeptUnless(all.expiring()...)
-		}
-		return condition.KeptUnless()
+	unexpired := clients.proveValid(func() front.Endpoints { return s.Front.Endpoints })
+	if len(clients.chains) > 0 {
+		to.Prove(condition.Serves, "the TLS files", unexpired)
+		to.Prove(condition.Restart, "the TLS files", unexpired)
 	}
-	for _, promise := range []condition.Promise{condition.Serves, condition.Restart} {
-		if len(clients.chains) > 0 {
-			to.Prove(promise, "the TLS files", unexpired)
-		}
-		if c, ok := group.(*cluster.Cluster); ok {
-			to.Prove(promise, "the peer URLs", s.provePeerURLs(c, promise))
-		}
+	if c, ok := group.(*cluster.Cluster); ok {
+		to.Prove(condition.Restart, "the peer URLs", s.provePeerURLs(c))
 	}
 	if s.Keeper != nil {
 		to.Prove(condition.Restart, "the --pki-dir", s.proveKeeper)
@@ -105,14 +99,12 @@ func HostCertificates(flags *config.Options, clients front.Endpoints) condition.
 
 // HostServes returns a host's evidence for condition.Serves. It holds for all its stores.
 func HostServes(flags *config.Options, clients front.Endpoints) condition.Proof {
-	urls := newClientProof(flags, func() (front.Endpoints, bool) { return clients, true }).proof()
-	own := certificateFiles{chains: []string{flags.ClientTLS.CertFile}}
-	return func(ctx context.Context, effort condition.Effort) condition.Evidence {
-		if own.invalidOn(clients) {
-			return condition.KeptUnless(own.expiring()...)
-		}
-		return urls(ctx, effort)
-	}
+	return certificateFiles{chains: []string{flags.ClientTLS.CertFile}}.proveValid(func() front.Endpoints { return clients })
+}
+
+// HostURLs returns the test of new connections to a host.
+func HostURLs(flags *config.Options, clients front.Endpoints) condition.Proof {
+	return newClientProof(flags, func() (front.Endpoints, bool) { return clients, true }).proof()
 }
 
 // packagedService is the unit that the packages install.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"slices"
 	"time"
@@ -53,8 +52,7 @@ func (d directoryProof) prove(context.Context, condition.Effort) condition.Evide
 	case found != nil:
 		return condition.KeptUnless(found...)
 	case err != nil:
-		return RestartUnsafe("the next start would not serve this data: "+err.Error(),
-			d.removeObstacle(c, err))
+		return RestartUnsafe("the next start would not serve this data: "+err.Error(), nil)
 	}
 	path := datadir.Lineage.In(d.DataDir)
 	if data, err := os.ReadFile(path); err == nil && lineage.DecodePending(data).Lineage == nil {
@@ -71,21 +69,6 @@ func (d directoryProof) prove(context.Context, condition.Effort) condition.Evide
 		return condition.Evidence{State: condition.NotSetUp, Text: "its files are in memory (tmpfs), so a reboot deletes them"}
 	}
 	return condition.KeptUnless()
-}
-
-// removeObstacle returns the plan for an error of checkNotes.
-func (d directoryProof) removeObstacle(c datadir.Contents, err error) remedy.Plan {
-	paths := []string{datadir.Forcing.Beside(c.RaftPath)}
-	for _, note := range []datadir.File{datadir.Removed, datadir.Superseded, datadir.Recovering, datadir.Repairing} {
-		paths = append(paths, note.In(d.DataDir))
-	}
-	target := "that file"
-	if i := slices.IndexFunc(paths, func(path string) bool { there, _ := datadir.Exists(path); return there }); i >= 0 {
-		target = restore.Absolute(paths[i])
-	} else if failed, ok := errors.AsType[*fs.PathError](err); ok {
-		target = restore.Absolute(failed.Path)
-	}
-	return remedy.If("that file was put there by mistake", remedy.MoveAway(target).Noting("each such file is explained in docs/emergencies/does-not-start.md"))
 }
 
 // checkNotes returns why a start would refuse the directory, or set its data aside.
@@ -108,14 +91,10 @@ func (d directoryProof) checkLoss(context.Context) []condition.Condition {
 		return nil
 	}
 	accept := remedy.Run("accept the loss", "keelson", "member", "accept", "--data-dir="+restore.Absolute(d.DataDir))
-	var plan remedy.Plan
-	if d.remedies.Flags.BackupContinuous != 0 { // only that plan knows the timeline, without which a restore refuses
-		plan = remedy.If("the status also reports "+string(condition.BuriedWrites), remedy.Follow(condition.BuriedWrites))
-	}
 	return []condition.Condition{{
 		Name: condition.WritesLost, Reason: reason.RaftLogCut,
 		Text: "at startup, acknowledged writes were missing from the end of the Raft log, and the store has continued without them",
-		Plan: plan.OrIf("a snapshot has those writes", d.remedies.From("SNAPSHOT")...).
+		Plan: remedy.If("a snapshot has those writes", d.remedies.From("SNAPSHOT")...).
 			Losing("the writes since that start").
 			OrIf("you can do without them", accept.Noting("a disk that has lost writes may do so again")).Losing("those writes"),
 	}}
