@@ -62,7 +62,7 @@ func (c *statusCommand) Run(ctx context.Context, p *command.Program, _ []string)
 		return err
 	}
 	if c.client.MayBeAdministrator(s.cause) {
-		switch host := c.askHost(ctx); {
+		switch host := c.askHost(ctx, p); {
 		case host.Error != "":
 		case c.report != "":
 			return errReportOfHost
@@ -83,7 +83,7 @@ func (c *statusCommand) runOnHost(ctx context.Context, p *command.Program) error
 	if p.Flags.Given("report") {
 		return errReportOfHost
 	}
-	host := c.askHost(ctx)
+	host := c.askHost(ctx, p)
 	return p.Verdict(host, host.Well)
 }
 

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -9,15 +8,16 @@ import (
 	"strings"
 	"time"
 
+	"github.com/keelson-io/keelson/cmd/cli/command"
 	"github.com/keelson-io/keelson/cmd/cli/display"
 	"github.com/keelson-io/keelson/cmd/cli/resolve"
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/base/release"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/status/top"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/health"
+	"github.com/keelson-io/keelson/server/remedy"
 )
 
 const (
@@ -31,41 +31,53 @@ const (
 type hostStatus struct {
 	Well bool `json:"well"`
 	// Error says why the host has not answered.
-	Error         string              `json:"error,omitempty"`
-	Machine       string              `json:"machine"`
-	Stores        int                 `json:"stores"`
-	Loaded        int                 `json:"loaded"`
-	LoadedBytes   int64               `json:"loaded_bytes"`
-	FreeDiskBytes *int64              `json:"free_disk_bytes,omitempty"`
-	Promises      hostPromises        `json:"promises,omitempty"`
-	Conditions    []top.HostCondition `json:"conditions"`
+	Error         string                  `json:"error,omitempty"`
+	Machine       string                  `json:"machine"`
+	Stores        int                     `json:"stores"`
+	Loaded        int                     `json:"loaded"`
+	LoadedBytes   int64                   `json:"loaded_bytes"`
+	FreeDiskBytes *int64                  `json:"free_disk_bytes,omitempty"`
+	Promises      map[string]promiseLines `json:"promises,omitempty"`
+	Conditions    []condition.Condition   `json:"conditions"`
 	// Backups has the oldest of each kind among the loaded stores. BackedUp counts the others whose continuous backup is complete.
 	Backups  []backupStatus `json:"backups,omitempty"`
 	BackedUp *int64         `json:"backed_up,omitempty"`
+
+	// report has the promises and the conditions of all stores together, for the screen.
+	report storeStatus
 }
 
 // askHost returns the status of a host.
-func (c *statusCommand) askHost(ctx context.Context) *hostStatus {
-	client := &c.client
-	list, err := checkHost(ctx, client)
+func (c *statusCommand) askHost(ctx context.Context, p *command.Program) *hostStatus {
+	list, err := checkHost(ctx, &c.client)
+	s := &hostStatus{Machine: c.client.HostMachine, Conditions: []condition.Condition{}, Promises: map[string]promiseLines{}}
 	if err != nil {
-		return &hostStatus{Error: reason.PlainText(err.Error()), Machine: client.HostMachine, Conditions: []top.HostCondition{}}
+		s.Error = reason.PlainText(err.Error())
+		s.report.Error = s.Error
+		return s
 	}
-	s := &hostStatus{Machine: client.HostMachine, Stores: len(list.Stores), Conditions: top.HostConditions(list, client.ConnectionFlags())}
+	s.Stores, s.FreeDiskBytes, s.BackedUp = len(list.Stores), list.Host.FreeDiskBytes, list.Host.BackedUp
+	for _, kind := range slices.Sorted(maps.Keys(list.Host.BackupAgeSeconds)) {
+		s.Backups = append(s.Backups, backupStatus{Kind: kind, AgeSeconds: new(list.Host.BackupAgeSeconds[kind])})
+	}
+	answers := map[string]condition.Answer{}
 	for _, store := range list.Stores {
 		if store.Use.GetLoaded() {
 			s.Loaded++
 			s.LoadedBytes += store.Use.Bytes
 		}
+		if len(store.Promises) > 0 {
+			answers[store.Name] = health.AnswerOf(store.Promises, "another host is in charge")
+			s.Promises[store.Name] = linesOf(answers[store.Name])
+		}
 	}
-	s.FreeDiskBytes = list.Host.FreeDiskBytes
-	s.BackedUp = list.Host.BackedUp
-	for _, kind := range slices.Sorted(maps.Keys(list.Host.BackupAgeSeconds)) {
-		age := list.Host.BackupAgeSeconds[kind]
-		s.Backups = append(s.Backups, backupStatus{Kind: kind, AgeSeconds: &age})
+	s.Conditions = health.OfHost(list, c.client.ConnectionFlags())
+	s.report = storeStatus{Conditions: grouped(s.Conditions), screen: screen{colours: showsColours(p)}}
+	if len(answers) > 0 {
+		s.report.Promises = linesOf(sumOf(answers))
 	}
-	s.Promises = promisesOf(list.Stores)
-	s.Well = s.Promises.well() && !slices.ContainsFunc(s.Conditions, func(c top.HostCondition) bool { return c.Severity != condition.Advice })
+	s.Well = s.report.Promises.well() && health.Well(s.Conditions)
+	s.report.Well = s.Well
 	return s
 }
 
@@ -87,14 +99,13 @@ func checkHost(ctx context.Context, client *resolve.Client) (*adminpb.StoreListR
 	return list, err
 }
 
-// String returns the screen. A condition that many stores have stands once.
+// String returns the screen.
 func (s *hostStatus) String() string {
-	var b strings.Builder
 	if s.Error != "" {
-		b.WriteString("The host has not reported its state:\n" + s.Error)
-	} else {
-		fmt.Fprintf(&b, "The host on %s has loaded %d of %s, with %s.", s.Machine, s.Loaded, human.Count(s.Stores, "store"), display.Bytes(s.LoadedBytes))
+		return s.report.String()
 	}
+	var b strings.Builder
+	fmt.Fprintf(&b, "The host on %s has loaded %d of %s, with %s.", s.Machine, s.Loaded, human.Count(s.Stores, "store"), display.Bytes(s.LoadedBytes))
 	if s.FreeDiskBytes != nil {
 		fmt.Fprintf(&b, " Its disk has %s free.", display.Bytes(*s.FreeDiskBytes))
 	}
@@ -105,103 +116,62 @@ func (s *hostStatus) String() string {
 	if unloaded := s.Stores - s.Loaded; s.BackedUp != nil && unloaded > 0 {
 		fmt.Fprintf(&b, "The continuous backup is known to be complete for %d of %s.\n", min(*s.BackedUp, int64(unloaded)), human.Count(unloaded, "unloaded store"))
 	}
-	if len(s.Promises) > 0 {
-		b.WriteString("\n" + s.Promises.String())
-	}
-	sum := storeStatus{Well: s.Well}
-	for _, group := range grouped(s.Conditions) {
-		c := group[0]
-		line := condition.Condition{Name: c.Name, Since: c.Since, Text: c.Text, Plan: c.Plan}
-		sum.Conditions = append(sum.Conditions, line)
-		where := ""
-		if c.Store != "" {
-			where = " in the store " + c.Store
-		}
-		b.WriteString("\n" + sum.screen.condition(line, where))
-		b.WriteString(alsoIn(group[1:]))
-	}
-	b.WriteString("\n")
-	return human.Escape(b.String() + sum.verdict())
+	return human.Escape(b.String()) + s.report.String()
 }
 
-// grouped puts the stores' conditions of one name together.
-func grouped(all []top.HostCondition) (groups [][]top.HostCondition) {
+// grouped returns each condition of the stores once, because a thousand stores may have it. Its text names the other stores.
+func grouped(all []condition.Condition) (shown []condition.Condition) {
+	stores := map[condition.Name][]string{}
 	for _, c := range all {
-		i := slices.IndexFunc(groups, func(g []top.HostCondition) bool { return g[0].Name == c.Name && g[0].Store != "" && c.Store != "" })
-		if i < 0 {
-			groups = append(groups, []top.HostCondition{c})
-		} else {
-			groups[i] = append(groups[i], c)
+		if c.Store == "" || len(stores[c.Name]) == 0 {
+			shown = append(shown, c)
+		}
+		if c.Store != "" {
+			stores[c.Name] = append(stores[c.Name], c.Store)
 		}
 	}
-	return groups
-}
-
-func alsoIn(others []top.HostCondition) string {
-	if len(others) == 0 {
-		return ""
+	for i, c := range shown {
+		if names := stores[c.Name]; c.Store != "" && len(names) > 1 {
+			shown[i].Text += ". The condition also holds in " + someOf(names[1:])
+		}
 	}
-	var names []string
-	for _, c := range others {
-		names = append(names, c.Store)
-	}
-	return "  Also in " + someOf(names) + ". -w json has each.\n"
+	return shown
 }
 
 func someOf(stores []string) string {
-	text := strings.Join(stores[:min(len(stores), namedStores)], ", ")
 	if more := len(stores) - namedStores; more > 0 {
-		text += fmt.Sprintf(", and %d more", more)
+		stores = append(stores[:namedStores:namedStores], fmt.Sprint(more, " more"))
 	}
-	return text
+	return remedy.List(stores)
 }
 
-// hostPromises has the promises of each store, by its name.
-type hostPromises map[string]promiseLines
-
-func promisesOf(stores []*adminpb.StoreInfo) hostPromises {
-	all := hostPromises{}
-	for _, store := range stores {
-		answer := condition.Answer{}
-		for _, m := range store.Promises {
-			e := health.EvidenceOf(m)
-			if e.State == "" {
-				e = condition.Evidence{State: condition.NotShown, Text: "another host is in charge"}
+// sumOf returns the weightiest state of each promise, and says for which stores it holds. An idle store must not hide that the others
+// keep a promise.
+func sumOf(answers map[string]condition.Answer) condition.Answer {
+	sum, names := condition.Answer{}, slices.Sorted(maps.Keys(answers))
+	for _, p := range condition.Promises {
+		stores := map[condition.State][]string{}
+		var all []condition.Evidence
+		for _, name := range names {
+			e := answers[name][p]
+			stores[e.State] = append(stores[e.State], name)
+			all = append(all, condition.Evidence{State: e.State, Against: e.Against})
+		}
+		e := condition.Weigh(all...)
+		if e.State == condition.NotShown && len(stores[condition.Kept]) > 0 {
+			e.State = condition.Kept
+		}
+		switch which := stores[e.State]; e.State {
+		case condition.Kept:
+			e.Text = fmt.Sprintf("for %d of %s", len(which), human.Count(len(names), "store"))
+		case condition.Broken: // the conditions name their stores
+		default:
+			e.Text = answers[which[0]][p].Text
+			if len(which) < len(names) {
+				e.Text = "for " + someOf(which) + ", " + e.Text
 			}
-			answer[condition.Promise(m.Name)] = e
 		}
-		if len(answer) > 0 {
-			all[store.Name] = linesOf(answer)
-		}
+		sum[p] = e
 	}
-	return all
-}
-
-func (all hostPromises) well() bool {
-	return promiseLines(slices.Concat(slices.Collect(maps.Values(all))...)).well()
-}
-
-// String returns a line for each promise. It names the stores that are not well, and counts the others.
-func (all hostPromises) String() string {
-	var b strings.Builder
-	for i, promise := range condition.Promises {
-		stores, texts := map[condition.State][]string{}, map[condition.State]string{}
-		for _, name := range slices.Sorted(maps.Keys(all)) {
-			line := all[name][i]
-			stores[line.State] = append(stores[line.State], name)
-			texts[line.State] = cmp.Or(texts[line.State], line.Text)
-		}
-		var parts []string
-		for _, state := range condition.States {
-			which := human.Count(len(stores[state]), "store")
-			if !state.Well() {
-				which = someOf(stores[state])
-			}
-			if len(stores[state]) > 0 {
-				parts = append(parts, fmt.Sprintf("%s for %s%s", wordsFor(promise, state), which, aside(texts[state])))
-			}
-		}
-		b.WriteString(row(promise, strings.Join(parts, "; ")))
-	}
-	return b.String()
+	return sum
 }

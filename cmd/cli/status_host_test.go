@@ -113,3 +113,17 @@ func TestFieldsOfHostsJSON(t *testing.T) {
 		t.Errorf("the fields are now:\n%s", got)
 	}
 }
+
+func TestScreenOfHost(t *testing.T) {
+	socket := serveTroubledHost(t)
+	got := run(t, nil, "status", socket)
+	for _, want := range []string{
+		"The host on m has loaded 2 of 2 stores", "Serving:  no (no_space)\n", "Restart:  safe, for 2 of 2 stores\n",
+		"Failover: not set up (it has one voting member)\n", "Critical in the store blue: the text of no_space. The condition also holds in red",
+		"\n    keelson store reclaim blue " + socket + "\n", "Warning: the text of disk_low", "Not well: no_space, disk_low.",
+	} {
+		if got.code != 1 || !strings.Contains(got.stdout, want) {
+			t.Errorf("want %q, but got the code %d and\n%s", want, got.code, got.stdout)
+		}
+	}
+}

@@ -106,6 +106,7 @@ func (s *storeStatus) addSilence(err error) {
 
 func (s *storeStatus) addConditions(all []condition.Condition, flags []string) {
 	for _, c := range all {
+		c.Servers = append([]string{}, c.Servers...) // the JSON always has that list
 		s.Conditions = append(s.Conditions, c.Connected(flags))
 	}
 }
@@ -375,6 +376,9 @@ func (s *storeStatus) scheduledBackup() string {
 
 // reporters returns the words that say where a condition holds, or "" if that is clear.
 func (s *storeStatus) reporters(c condition.Condition) string {
+	if c.Store != "" {
+		return " in the store " + c.Store
+	}
 	everywhere := c.Name.Kind().OfStore && !slices.ContainsFunc(s.Members, func(m memberStatus) bool { return m.Revision > 0 && !slices.Contains(c.Servers, m.Name) })
 	if len(s.Members) < 2 || c.Whole || everywhere || len(c.Servers) == 0 {
 		return ""

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"google.golang.org/grpc/codes"
@@ -13,8 +14,8 @@ import (
 	"github.com/keelson-io/keelson/cmd/cli/display"
 	"github.com/keelson-io/keelson/internal/base/human"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/internal/status/top"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/remedy"
 )
 
@@ -83,15 +84,11 @@ func (c *storeAcceptCommand) Run(ctx context.Context, p *command.Program, args [
 	})
 }
 
-// conditionLines describes the states of a store that need an operator. The flags lead a remedy to the host.
+// conditionLines shows a store's conditions as keelson status does. The flags lead a remedy to the host.
 func conditionLines(s *adminpb.StoreInfo, flags []string) (text string) {
-	add := func(label string, all []*adminpb.StoreCondition) {
-		for _, c := range all {
-			text += storeLine(label, strings.Join(top.NewHostCondition(s.Name, c, flags).Lines(), "\n"+strings.Repeat(" ", labelWidth)))
-		}
+	for _, m := range slices.Concat(s.GetConditions(), s.GetAdvice()) {
+		text += "\n" + screen{}.condition(health.FromStoreMessage(m).Connected(flags), "")
 	}
-	add("condition", s.GetConditions())
-	add("advice", s.GetAdvice())
 	return text
 }
 

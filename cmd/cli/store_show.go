@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/status/top"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/quota"
 	"github.com/keelson-io/keelson/server/remedy"
 )
@@ -47,11 +47,11 @@ func (c *storeListCommand) Run(ctx context.Context, p *command.Program, _ []stri
 		if err != nil {
 			return err
 		}
-		unlisted := top.HostConditions(&adminpb.StoreListResponse{Host: resp.Host}, c.ConnectionFlags())
-		unlisted = slices.DeleteFunc(unlisted, func(c top.HostCondition) bool { return c.Severity == condition.Advice })
+		unlisted := health.OfHost(&adminpb.StoreListResponse{Host: resp.Host}, c.ConnectionFlags())
+		unlisted = slices.DeleteFunc(unlisted, func(c condition.Condition) bool { return c.Severity() == condition.Advice })
 		if !p.WantsJSON() {
 			for _, held := range unlisted {
-				fmt.Fprintln(p.Stderr, held)
+				fmt.Fprintln(p.Stderr, top.Headline(held))
 			}
 			return writeStores(p.Stdout, resp.Stores)
 		}
@@ -239,30 +239,16 @@ type storeJSON struct {
 	Loaded            bool                    `json:"loaded"`
 	Use               *storeUseJSON           `json:"use,omitempty"`
 	LastError         string                  `json:"last_error,omitempty"`
-	Conditions        []storeConditionJSON    `json:"conditions,omitempty"`
-	Advice            []storeConditionJSON    `json:"advice,omitempty"`
+	Conditions        []condition.Condition   `json:"conditions,omitempty"`
+	Advice            []condition.Condition   `json:"advice,omitempty"`
 }
 
-type storeConditionJSON struct {
-	Name     string `json:"name"`
-	Text     string `json:"text"`
-	Remedy   string `json:"remedy"`
-	Severity string `json:"severity,omitempty"`
-	Since    string `json:"since,omitempty"`
-	// Plan lacks the flags that lead to the host, as Remedy does.
-	Plan json.RawMessage `json:"plan,omitempty"`
-}
-
-func conditionsAsJSON(all []*adminpb.StoreCondition) (list []storeConditionJSON) {
-	for _, c := range all {
-		j := storeConditionJSON{Name: c.Name, Text: c.Text, Remedy: c.Remedy, Severity: c.Severity}
-		if json.Valid(c.Plan) {
-			j.Plan = c.Plan
-		}
-		if c.Since > 0 {
-			j.Since = storeTime(c.Since)
-		}
-		list = append(list, j)
+// conditionsAsJSON leaves out the store's name, and the flags that lead to the host.
+func conditionsAsJSON(all []*adminpb.StoreCondition) (list []condition.Condition) {
+	for _, m := range all {
+		c := health.FromStoreMessage(m)
+		c.Store = ""
+		list = append(list, c)
 	}
 	return list
 }

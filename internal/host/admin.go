@@ -147,7 +147,7 @@ func (h *Host) Stats() map[string]admin.Stats {
 		}
 		all[name] = s
 	}
-	return h.withConditions(all)
+	return all
 }
 
 // sizeSample is a store's size at one time.
@@ -207,11 +207,10 @@ func (s storesService) Reclaim(ctx context.Context, r *adminpb.StoreReclaimReque
 	if !r.DryRun {
 		s.host.logger.Info("reclaiming the space of a store", "store", r.Name, "administrator", admin.Administrator(ctx))
 	}
-	provider := s.host.providerOf(&catalog.Entry{Name: r.Name})
-	raise := []remedy.Step{provider.call("raise its quota", "set", "--quota=SIZE")}
+	provider := provider{&catalog.Entry{Name: r.Name}, s.host}
 	var result *reclaim.Result
 	err = t.asRoot(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		result, err = reclaim.Run(ctx, reclaim.Options{Servers: reclaim.Through(conn), DryRun: r.DryRun, UpTo: r.UpTo, RaiseQuota: raise})
+		result, err = reclaim.Run(ctx, reclaim.Options{Servers: reclaim.Through(conn), DryRun: r.DryRun, UpTo: r.UpTo, RaiseQuota: []remedy.Step{provider.raiseQuota()}})
 		return err
 	})
 	if (err != nil || !result.Done) && s.host.isStopping(t) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/base/agekeys"
 	"github.com/keelson-io/keelson/internal/base/logging"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -208,16 +208,10 @@ func (s *catalogSaver) conditions() map[string]condition.Condition {
 	return all
 }
 
-// repairBackup is the plan for a failure at the backup's destination.
-func repairBackup(name string, err error, facts ...string) remedy.Plan {
-	facts = append([]string{"The host's log has the cause, and the host retries by itself"}, facts...)
-	return diagnose.Place(name, err).Noting(strings.Join(facts, ". "))
-}
-
 func (s *catalogSaver) unsaved(err error) condition.Condition {
 	return condition.Condition{
-		Name: condition.CatalogUnsaved, Text: "the backup may lack the last change of this store's entry in the catalog",
-		Plan: repairBackup(s.name, err),
+		Name: condition.CatalogUnsaved, Text: "the backup may lack the last change of this store's entry in the catalog: " + audit.Cause(err),
+		Plan: diagnose.Place(s.name, err),
 	}
 }
 

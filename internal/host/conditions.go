@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
@@ -42,6 +44,7 @@ type byStore map[string][]condition.Condition
 func (all byStore) add(store string, conditions ...condition.Condition) {
 	for _, c := range conditions {
 		if !hasCondition(all[store], c.Name) {
+			c.Store = store
 			all[store] = append(all[store], c)
 		}
 	}
@@ -65,7 +68,7 @@ func beginning(list []condition.Condition, name condition.Name) time.Time {
 type board struct {
 	mu       sync.Mutex // is taken before Host.mu
 	lists    map[string]*condition.List
-	expiries expiries
+	expiries map[*catalog.Entry]expiry // so that each entry is parsed only once
 }
 
 // watchConditions keeps the log and the findings up to date, until ctx ends.
@@ -95,9 +98,7 @@ func (h *Host) conditions() byStore {
 			holding[i].Plan = c.Plan.At(h.settings.site)
 			c.Plan = holding[i].Plan.Connected([]string{h.settings.adminFlag})
 			b.lists[store].Set(c)
-			if c.Since.IsZero() {
-				holding[i].Since = beginning(b.lists[store].All(), c.Name)
-			}
+			holding[i].Since = cmp.Or(c.Since, beginning(b.lists[store].All(), c.Name))
 		}
 	}
 	maps.DeleteFunc(b.lists, func(store string, list *condition.List) bool {
@@ -116,36 +117,43 @@ func (h *Host) gather() byStore {
 	all, listing := byStore{}, h.Listing()
 	all.add(itself, h.ownConditions()...)
 	databaseAway := h.database != nil && hasCondition(all[itself], condition.StorageFailing)
+	expiries := map[*catalog.Entry]expiry{}
 	for name, e := range listing.Stores {
 		all.add(name, admin.Conditions(e)...)
+		x, parsed := h.board.expiries[e]
+		if !parsed && e.State != catalog.Deleted {
+			x = expiryOf(e)
+		}
+		expiries[e] = x
+		all.add(name, x.conditions(name)...)
 	}
+	h.board.expiries = expiries
 	for name, c := range h.saver.conditions() {
 		all.add(name, c)
 	}
-	h.board.expiries.addTo(all, listing)
 	reported := byStore{}
 	for _, t := range h.addStates(all, listing) {
 		reported[t.entry.Name] = t.watch.conditions()
 	}
 	for name, e := range listing.Stores {
 		if _, loaded := reported[name]; !loaded && e.State != catalog.Deleted {
-			reported.add(name, h.findings.of(e.Location).conditions()...)
+			reported.add(name, h.findings.of(e.Location).Conditions...)
 		}
 		for _, c := range reported[name] {
 			switch c.Name {
 			case condition.DiskFull:
 				all.add(itself, h.diskFull())
 			case condition.SlowDisk:
-				all.add(itself, condition.Condition{Name: c.Name, Text: "the stores' writes wait long for " + h.storage(), Plan: remedy.Do(remedy.FasterDisk(h.place()))})
+				all.add(itself, condition.Condition{Name: c.Name, Text: "a store's writes wait long for " + h.storage()})
 			case condition.DatabaseUnsafe:
 				all.add(itself, c)
 			case condition.NoBackup: // ownConditions has it
 			case condition.NoLeader, condition.StorageFailing, condition.StoreFailed:
 				if !databaseAway {
-					all.add(name, h.providerOf(e).translate(c))
+					all.add(name, provider{e, h}.translate(c))
 				}
 			default:
-				all.add(name, h.providerOf(e).translate(c))
+				all.add(name, provider{e, h}.translate(c))
 			}
 		}
 	}
@@ -158,7 +166,7 @@ func (h *Host) addStates(all byStore, listing *catalog.Listing) (loaded []*tenan
 	defer h.mu.Unlock()
 	for location, d := range h.pendingBackups {
 		if e := listing.Stores[d.name]; d.failed && e != nil && e.Location == location && !e.Held() {
-			all.add(d.name, h.backupBehind())
+			all.add(d.name, d.condition())
 		}
 	}
 	for name, f := range h.failures {
@@ -170,29 +178,14 @@ func (h *Host) addStates(all byStore, listing *catalog.Listing) (loaded []*tenan
 		switch {
 		case t.stopping:
 		case t.diverged != nil:
-			all.add(name, h.providerOf(t.entry).refuses(t.diverged))
+			all.add(name, provider{t.entry, h}.refuses(t.diverged))
 		case t.isLoaded():
 			loaded = append(loaded, t)
 		case time.Since(t.started) > loadPatience && !h.outOfDate():
-			all.add(name, storeLoadsLong())
+			all.add(name, condition.Condition{Name: condition.StoreFailed, Text: "the store has been loading for over a minute, and its clients wait"})
 		}
 	}
 	return loaded
-}
-
-// withConditions adds the conditions to the result of Stats.
-func (h *Host) withConditions(all map[string]admin.Stats) map[string]admin.Stats {
-	for name, list := range h.conditions() {
-		if name == itself {
-			continue
-		}
-		s, known := all[name]
-		s.Idle = !known
-		s.Conditions = list
-		s.BackupFailing = s.BackupFailing || hasCondition(list, condition.BackupBehind)
-		all[name] = s
-	}
-	return all
 }
 
 // The code below looks for the conditions of the host itself.
@@ -242,7 +235,7 @@ func (h *Host) checkCertificates(ofServer condition.Check) condition.Check {
 			}
 			found = append(found, condition.Condition{
 				Name: condition.CertificateUnusable, Text: "the TLS files can no longer be used, so the next start would fail: " + err.Error(),
-				Plan: remedy.Do(remedy.Correct(restore.Absolute(path)).Noting("Until then the host uses the version that it read before")),
+				Plan: remedy.Do(remedy.Correct(restore.Absolute(path))),
 			})
 		}
 		return found
@@ -265,25 +258,14 @@ func (h *Host) place() string {
 
 func (h *Host) storage() string { return "the disk of " + h.place() }
 
-func (h *Host) makeDiskRoom() remedy.Plan {
-	return remedy.Do(remedy.FreeSpace(h.place())).
-		OrIf("you no longer need a store", admin.Call("delete it for good", "delete", "STORE", "--purge")).Losing("that store")
-}
-
 func (h *Host) diskFull() condition.Condition {
-	return condition.Condition{Name: condition.DiskFull, Text: h.storage() + " is full, so writes fail", Plan: h.makeDiskRoom()}
+	return condition.Condition{Name: condition.DiskFull, Text: h.storage() + " is full, so writes fail", Plan: remedy.Do(remedy.FreeSpace(h.place()))}
 }
 
 func (h *Host) checkDisk(context.Context) []condition.Condition {
 	free, total, err := disk.Room(h.settings.storesDir)
 	if err != nil {
-		step := remedy.RepairDisk(h.place())
-		if errors.Is(err, fs.ErrNotExist) {
-			step = remedy.PutBack(h.place())
-		}
-		return []condition.Condition{{
-			Name: condition.StorageFailing, Text: "the directory of the stores cannot be read: " + err.Error(), Plan: remedy.Do(step),
-		}}
+		return []condition.Condition{{Name: condition.StorageFailing, Text: "the directory of the stores cannot be read: " + err.Error()}}
 	}
 	if total == 0 { // the file system does not tell
 		return nil
@@ -294,27 +276,21 @@ func (h *Host) checkDisk(context.Context) []condition.Condition {
 		return []condition.Condition{h.diskFull()}
 	case disk.Space{Free: free, Total: total}.Low():
 		text := fmt.Sprintf("%s has only %s free", h.storage(), humanize.Bytes(uint64(free)))
-		return []condition.Condition{{Name: condition.DiskLow, Text: text, Plan: h.makeDiskRoom()}}
+		return []condition.Condition{{Name: condition.DiskLow, Text: text, Plan: remedy.Do(remedy.FreeSpace(h.place()))}}
 	}
 	return nil
 }
 
 func (h *Host) ownConditions() []condition.Condition {
 	found := h.own.checks.All()
-	failing := condition.Condition{Name: condition.StorageFailing, Plan: remedy.Do(remedy.RepairDisk(restore.Absolute(h.settings.dataDir)))}
-	if h.database != nil {
-		failing.Plan = remedy.If("the database is down", remedy.StartOther(remedy.Database).Noting("The host then resumes by itself")).
-			OrIf("it runs", remedy.Open(remedy.Database, "the host"))
-	}
 	if err := h.own.catalogErr.Load(); err != nil && *err != nil {
-		failing.Text = "the host cannot read its catalog: " + (*err).Error()
-		if cause, plan := diagnose.Database(*err, diagnose.Client{}); h.database != nil && cause != "" {
-			failing.Plan = plan.Noting("The host then resumes by itself")
+		failing := condition.Condition{Name: condition.StorageFailing, Text: "the host cannot read its catalog: " + audit.Cause(*err)}
+		if h.database != nil {
+			_, failing.Plan = diagnose.Database(*err, diagnose.Client{})
 		}
 		found = append(found, failing)
 	} else if h.outOfDate() {
-		failing.Text = "the database does not respond, so no client can connect to the host"
-		found = append(found, failing)
+		found = append(found, condition.Condition{Name: condition.StorageFailing, Text: "a read of the catalog has not returned, so the host admits no client"})
 	}
 	if !h.settings.backup.enabled {
 		found = append(found, condition.Condition{
@@ -327,7 +303,7 @@ func (h *Host) ownConditions() []condition.Condition {
 
 // Health implements admin.Host.
 func (h *Host) Health() admin.Health {
-	health := admin.Health{Conditions: h.conditions()[itself], FreeDisk: h.own.freeDisk.Load(), BackupAges: map[string]int64{}}
+	health := admin.Health{Conditions: h.conditions(), FreeDisk: h.own.freeDisk.Load(), BackupAges: map[string]int64{}}
 	note := func(kind string, b *usagepb.BackupState) {
 		if b.GetInCharge() && b.LastUnixMs > 0 {
 			health.BackupAges[kind] = max(health.BackupAges[kind], int64(time.Since(time.UnixMilli(b.LastUnixMs)).Seconds()))
@@ -386,27 +362,4 @@ func (x expiry) conditions(store string) []condition.Condition {
 		Name: condition.CertificateExpiring, Text: strings.Join(texts, ", and "),
 		Plan: remedy.Do(admin.Call("set the renewed files for the store", "set", store, flags...)),
 	}}
-}
-
-// expiries parses each entry only once.
-type expiries struct {
-	listing *catalog.Listing
-	parsed  map[*catalog.Entry]expiry
-}
-
-func (x *expiries) addTo(all byStore, listing *catalog.Listing) {
-	if x.listing != listing {
-		parsed := map[*catalog.Entry]expiry{}
-		for _, e := range listing.Stores {
-			if known, ok := x.parsed[e]; ok {
-				parsed[e] = known
-			} else if e.State != catalog.Deleted {
-				parsed[e] = expiryOf(e)
-			}
-		}
-		*x = expiries{listing, parsed}
-	}
-	for e, ends := range x.parsed {
-		all.add(e.Name, ends.conditions(e.Name)...)
-	}
 }

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,54 +23,26 @@ import (
 	"github.com/keelson-io/keelson/internal/host/catalog"
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/condition"
-	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // finding is what a store knew about its troubles when it last ran. Without it an unload or a restart would end a condition whose cause is
 // still there. It is immutable.
 type finding struct {
-	Conditions []storedCondition `json:"conditions"`
+	Conditions []condition.Condition `json:"conditions"`
 	// Compacted is the store's compact revision. It is set only with no_compaction.
 	Compacted int64 `json:"compacted,omitempty"`
 }
 
-type storedCondition struct {
-	Name    condition.Name `json:"name"`
-	Text    string         `json:"text"`
-	Remedy  string         `json:"remedy"`
-	Command [][]byte       `json:"command,omitempty"` // a key need not be UTF-8
-	Since   time.Time      `json:"since"`
-	Reason  reason.Reason  `json:"reason,omitempty"`
-	// Plan is missing if a host before 0.6 has written the file. Remedy and Command are quoted then, until the store is loaded.
-	Plan json.RawMessage `json:"plan,omitempty"`
-}
-
-func newFinding(conditions []condition.Condition, compacted int64) finding {
-	var f finding
-	if hasCondition(conditions, condition.NoCompaction) {
-		f.Compacted = compacted
-	}
-	for _, c := range conditions {
-		text, command := c.Released()
-		f.Conditions = append(f.Conditions, storedCondition{c.Name, c.Text, text, condition.Words[[]byte](command), c.Since, c.Reason, c.Plan.Encode()})
-	}
-	return f
-}
-
-func (f finding) conditions() (all []condition.Condition) {
-	for _, s := range f.Conditions {
-		plan := remedy.Decode(s.Plan, s.Remedy, condition.Words[string](s.Command))
-		all = append(all, condition.Condition{Name: s.Name, Text: s.Text, Plan: plan, Since: s.Since, Reason: s.Reason})
-	}
-	return all
-}
-
 func (f finding) empty() bool { return len(f.Conditions) == 0 }
+
+func (f finding) without(drop func(condition.Condition) bool) finding {
+	return finding{slices.DeleteFunc(slices.Clone(f.Conditions), drop), f.Compacted}
+}
 
 // like ignores the texts, whose numbers change too often to be worth a write.
 func (f finding) like(other finding) bool {
 	return f.Compacted == other.Compacted &&
-		slices.EqualFunc(f.Conditions, other.Conditions, func(a, b storedCondition) bool { return a.Name == b.Name })
+		slices.EqualFunc(f.Conditions, other.Conditions, func(a, b condition.Condition) bool { return a.Name == b.Name })
 }
 
 // findings keeps the finding of each location that has one. It is safe for concurrent use, except for save.
@@ -118,21 +91,13 @@ func (f *findings) set(location string, found finding) {
 
 // add adds a condition to the finding of a store that does not run.
 func (f *findings) add(location string, c condition.Condition) {
-	old := f.of(location)
-	if since := beginning(old.conditions(), c.Name); !since.IsZero() {
-		c.Since = since
-	}
-	others := slices.DeleteFunc(old.conditions(), func(other condition.Condition) bool {
+	found := f.of(location)
+	c.Since = cmp.Or(beginning(found.Conditions, c.Name), c.Since)
+	found = found.without(func(other condition.Condition) bool {
 		return other.Name == c.Name || c.Name == condition.StoreFailed && hasOnlyCopy(other)
 	})
-	f.set(location, newFinding(append(others, c), old.Compacted))
-}
-
-// remove takes a condition out of the finding of a store that does not run.
-func (f *findings) remove(location string, name condition.Name) {
-	old := f.of(location)
-	others := slices.DeleteFunc(old.conditions(), func(c condition.Condition) bool { return c.Name == name })
-	f.set(location, newFinding(others, old.Compacted))
+	found.Conditions = append(found.Conditions, c)
+	f.set(location, found)
 }
 
 // prune forgets the locations that no store has any more.
@@ -194,31 +159,23 @@ const (
 	minRivalTime, maxRivalTime = 3 * time.Second, 10 * time.Minute
 )
 
-// lasting lists the conditions whose cause outlasts an unload. Each function reports whether a new run has looked for that cause.
-var lasting = map[condition.Name]func(*storeWatch) bool{
-	condition.StoreFailed:          func(*storeWatch) bool { return true },
-	condition.StorageFailing:       (*storeWatch).hasChecked,
-	condition.NoSpace:              (*storeWatch).hasChecked,
-	condition.NearlyFull:           (*storeWatch).hasChecked,
-	condition.AtQuota:              (*storeWatch).hasChecked,
-	condition.OldBytes:             (*storeWatch).hasChecked,
-	condition.Corrupt:              (*storeWatch).hasChecked,
-	condition.WritesLost:           (*storeWatch).hasChecked,
-	condition.BackupLost:           (*storeWatch).hasChecked,
-	condition.SeveralStores:        (*storeWatch).hasChecked,
-	condition.DamagedValue:         (*storeWatch).hasSearched,
-	condition.NoCompaction:         (*storeWatch).hasCompacted,
-	condition.BackupFailing:        (*storeWatch).hasBackedUp,
-	condition.BackupRival:          (*storeWatch).hasAwaitedRival,
-	condition.BuriedWrites:         (*storeWatch).hasListedBackup,
-	condition.BackupUnencrypted:    (*storeWatch).hasListedBackup,
-	condition.BuriedSnapshot:       (*storeWatch).hasListedSnapshots,
-	condition.SnapshotsUnencrypted: (*storeWatch).hasListedSnapshots,
-}
+// The causes of these conditions outlast an unload. A check of the store finds those in its data, and the proof of Restore finds the others.
+var (
+	inData = []condition.Name{
+		condition.StorageFailing, condition.NoSpace, condition.NearlyFull, condition.AtQuota, condition.OldBytes, condition.NoCompaction,
+		condition.Corrupt, condition.DamagedValue, condition.WritesLost,
+	}
+	inBackup = []condition.Name{
+		condition.BackupFailing, condition.BackupLost, condition.SeveralStores, condition.BackupRival, condition.BuriedWrites,
+		condition.BackupUnencrypted, condition.BuriedSnapshot, condition.SnapshotsUnencrypted,
+	}
+)
+
+func isInBackup(c condition.Condition) bool { return slices.Contains(inBackup, c.Name) }
 
 // lasts reports whether a condition belongs in a finding. The catalog remembers the lost writes of Postgres.
 func lasts(c condition.Condition) bool {
-	return lasting[c.Name] != nil && (c.Name != condition.WritesLost || c.Reason == reason.RaftLogCut)
+	return isInBackup(c) || slices.Contains(inData, c.Name) && (c.Name != condition.WritesLost || c.Reason == reason.RaftLogCut)
 }
 
 // storeWatch follows the conditions of one loaded store, and keeps its finding up to date.
@@ -226,40 +183,30 @@ type storeWatch struct {
 	host     *Host
 	hosted   *server.HostedStore
 	location string
-	// began and end are the time of the load, and the log's position then.
-	began time.Time
-	end   int64
-	// compacted is that of the inherited finding.
-	compacted int64
+	began    time.Time
 
 	mu sync.Mutex
-	// inherited are the conditions of an earlier run that this one has not looked for yet.
-	inherited      []condition.Condition
-	checked, ended bool
+	// inherited has the conditions of an earlier run that this one has not looked for yet.
+	inherited               finding
+	checked, audited, ended bool
 }
 
-func (h *Host) newStoreWatch(location string, p *server.HostedStore) *storeWatch {
-	found := h.findings.of(location)
-	return &storeWatch{
-		host: h, hosted: p, location: location, began: time.Now(), end: p.Store().Data.Index().End.Position,
-		inherited: found.conditions(), compacted: found.Compacted,
-	}
-}
-
-func (w *storeWatch) hasChecked() bool { return w.checked }
-
-func (w *storeWatch) hasSearched() bool { return w.checked && !w.hosted.Healing() }
-
-// hasCompacted stands in for the store's own check, which counts the time from the load.
-func (w *storeWatch) hasCompacted() bool {
+// hasLookedFor reports whether this run would have found a condition by now. The caller holds w.mu.
+func (w *storeWatch) hasLookedFor(c condition.Condition) bool {
 	s := w.hosted.Store()
-	ix := s.Data.Index()
-	return ix.Compact != w.compacted || ix.Compact >= ix.Rev || s.CompactsItself()
-}
-
-// hasBackedUp reports whether no backup of either kind is still due.
-func (w *storeWatch) hasBackedUp() bool {
-	return w.hasListedBackup() && !w.owesSnapshot() || w.otherHostBacksUp()
+	switch c.Name {
+	case condition.DamagedValue:
+		return w.checked && !w.hosted.Healing()
+	case condition.NoCompaction: // the store's own check counts the time from the load
+		ix := s.Data.Index()
+		return ix.Compact != w.inherited.Compacted || ix.Compact >= ix.Rev || s.CompactsItself()
+	case condition.BackupRival: // a rival shows only when it uploads
+		return w.audited && time.Since(w.began) > min(max(rivalIntervals*w.host.settings.backup.continuous, minRivalTime), maxRivalTime)
+	}
+	if isInBackup(c) {
+		return w.audited
+	}
+	return w.checked || !lasts(c)
 }
 
 // owesSnapshot reports whether a scheduled backup has failed, or has been due since the load.
@@ -268,71 +215,32 @@ func (w *storeWatch) owesSnapshot() bool {
 	return s != nil && (s.Failing || s.LastUnixMs+s.IntervalMs <= w.began.UnixMilli())
 }
 
-func (w *storeWatch) hasAwaitedRival() bool {
-	interval := w.host.settings.backup.continuous
-	waited := time.Since(w.began) > min(max(rivalIntervals*interval, minRivalTime), maxRivalTime)
-	return interval == 0 || waited && w.hasListedBackup() || w.otherHostBacksUp()
-}
-
-// otherHostBacksUp reports whether another host writes the backups, and so reports on them.
-func (w *storeWatch) otherHostBacksUp() bool {
-	s := w.hosted.Store()
-	return s.HasLeader() && !s.Group.InCharge() && time.Since(w.began) > chargeTime
-}
-
-func (w *storeWatch) hasListedBackup() bool {
-	if w.host.settings.backup.continuous == 0 {
-		return true
-	}
-	covered, _ := w.hosted.Backups().Covers(w.end)
-	return covered || w.otherHostBacksUp()
-}
-
-func (w *storeWatch) hasListedSnapshots() bool {
-	state := w.hosted.Backups().Scheduled()
-	return state == nil || state.LastUnixMs > 0 && time.Since(w.began) > chargeTime || w.otherHostBacksUp()
-}
-
 // conditions returns what the store reports, and what it has inherited.
 func (w *storeWatch) conditions() []condition.Condition {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	before := w.host.findings.of(w.location).conditions()
+	before := w.host.findings.of(w.location).Conditions
 	if w.ended { // a stopping store clears its list
-		return before
+		return slices.Clone(before)
 	}
-	compacted := w.hosted.Store().Data.Index().Compact // before hasLooked, so that no compaction is missed
-	w.inherited = slices.DeleteFunc(w.inherited, func(c condition.Condition) bool {
-		hasLooked := lasting[c.Name]
-		return hasLooked == nil || hasLooked(w)
-	})
-	all := w.hosted.Conditions().All() // after hasLooked, so that it has the results
-	w.inherited = slices.DeleteFunc(w.inherited, func(c condition.Condition) bool { return hasCondition(all, c.Name) })
-	all = append(all, w.inherited...)
+	compacted := w.hosted.Store().Data.Index().Compact // before hasLookedFor, so that no compaction is missed
+	w.inherited = w.inherited.without(w.hasLookedFor)
+	all := w.hosted.Conditions().All() // after hasLookedFor, so that it has the results
+	w.inherited = w.inherited.without(func(c condition.Condition) bool { return hasCondition(all, c.Name) })
+	all = append(all, w.inherited.Conditions...)
+	var kept finding
 	if hasCondition(all, condition.NoCompaction) { // a new run has another name for the same cause
 		all = slices.DeleteFunc(all, func(c condition.Condition) bool { return c.Name == condition.OldBytes })
+		kept.Compacted = compacted
 	}
-	var kept []condition.Condition
 	for i, c := range all {
-		if since := beginning(before, c.Name); !since.IsZero() {
-			all[i].Since = since
-		}
+		all[i].Since = cmp.Or(beginning(before, c.Name), c.Since)
 		if lasts(c) {
-			kept = append(kept, all[i])
+			kept.Conditions = append(kept.Conditions, all[i])
 		}
 	}
-	w.host.findings.set(w.location, newFinding(kept, compacted))
+	w.host.findings.set(w.location, kept)
 	return all
-}
-
-// settled reports whether this run has looked for all that it has inherited, and that is worth a wait.
-func (w *storeWatch) settled() bool {
-	w.conditions()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.ended || !w.hosted.Healing() && !slices.ContainsFunc(w.inherited, func(c condition.Condition) bool {
-		return c.Name != condition.NoCompaction && c.Name != condition.BackupRival
-	})
 }
 
 // mustStay reports whether an idle store has the only copy of its data, or works to end a condition. After an unload that work would
@@ -347,13 +255,13 @@ func (w *storeWatch) mustStay() bool {
 	case w.hosted.Backups().Failing(): // waiting would keep every store loaded while the destination is down
 		return false
 	}
-	return hasCondition(all, condition.BackupRival) || hasCondition(all, condition.BackupFailing) && !w.hasBackedUp()
+	return hasCondition(all, condition.BackupRival) || hasCondition(all, condition.BackupFailing) && w.owesSnapshot()
 }
 
 // check makes the store look for its conditions now. It reports whether that has worked.
 func (w *storeWatch) check(ctx context.Context) (done bool) {
 	err := contain.Call(ctx, func() error {
-		done = w.hosted.Store().Check(ctx) && w.audit(ctx)
+		done = w.hosted.Store().Check(ctx)
 		return nil
 	})
 	if err != nil || !done {
@@ -365,16 +273,26 @@ func (w *storeWatch) check(ctx context.Context) (done bool) {
 	return true
 }
 
-// audit looks for the inherited conditions that only a proof finds. It reports whether that has a result.
-func (w *storeWatch) audit(ctx context.Context) bool {
+// audit tests the backup, if the store has inherited a condition of it. A destination that fails disproves nothing, so the condition
+// then stays until the next visit.
+func (w *storeWatch) audit(ctx context.Context) {
 	w.mu.Lock()
-	due := hasCondition(w.inherited, condition.BackupLost) || hasCondition(w.inherited, condition.SeveralStores)
+	due := !w.audited && slices.ContainsFunc(w.inherited.Conditions, isInBackup)
 	w.mu.Unlock()
 	if !due {
-		return true
+		return
 	}
-	state := w.hosted.Conditions().Ask(ctx, condition.Question{Effort: condition.Full, Within: ownCheckInterval})[condition.Restore].State
-	return state != "" && state != condition.NotKnown || w.otherHostBacksUp()
+	s, list := w.hosted.Store(), w.hosted.Conditions()
+	for !s.Group.InCharge() && time.Since(w.began) < chargeTime && wait.Sleep(ctx, visitCheck) {
+	}
+	state := list.Ask(ctx, condition.Question{Effort: condition.Full, Within: ownCheckInterval})[condition.Restore].State
+	tested := state != "" && state != condition.NotKnown
+	ofOtherHost := s.HasLeader() && !s.Group.InCharge() // that host writes the backups, and so reports on them
+	if (tested || ofOtherHost) && w.check(ctx) && !list.Holds(condition.BackupFailing) && !list.Holds(condition.BackupUnmounted) {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.audited = true
+	}
 }
 
 // signs are the troubles that can be seen without a query.
@@ -387,7 +305,8 @@ type signs struct {
 func (w *storeWatch) run(ctx context.Context) {
 	s := w.hosted.Store()
 	var known signs
-	for due := !w.settled(); ctx.Err() == nil; {
+	w.audit(ctx)
+	for due := len(w.conditions()) > 0; ctx.Err() == nil; {
 		if now := (signs{len(s.Alarms()), s.Data.Failure() != nil, !s.HasLeader()}); due || now != known {
 			known = now
 			due = !w.check(ctx)
@@ -415,7 +334,8 @@ func (w *storeWatch) finish() {
 		}
 	}
 	if w.hosted.Backups().StoppedComplete() && !w.owesSnapshot() {
-		w.host.findings.remove(w.location, condition.BackupFailing)
+		failing := func(c condition.Condition) bool { return c.Name == condition.BackupFailing }
+		w.host.findings.set(w.location, w.host.findings.of(w.location).without(failing))
 	}
 }
 

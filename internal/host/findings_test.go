@@ -5,12 +5,17 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"reflect"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
+	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
+	"github.com/keelson-io/keelson/test/kit/assert"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
@@ -65,7 +70,7 @@ func TestFindingsOutlastPowerCut(t *testing.T) {
 	device, logger := simdisk.New(t.TempDir(), 1), slog.New(slog.DiscardHandler)
 	defer device.Close()
 	f := openFindings(filepath.Join(device.Dir(), "data"), logger)
-	f.set("red", newFinding([]condition.Condition{{Name: condition.DamagedValue}}, 0))
+	f.set("red", finding{Conditions: []condition.Condition{{Name: condition.DamagedValue}}})
 	f.save()
 	for range 20 { // each cut loses other changes
 		after := t.TempDir()
@@ -73,5 +78,24 @@ func TestFindingsOutlastPowerCut(t *testing.T) {
 		if openFindings(filepath.Join(after, "data"), logger).of("red").empty() {
 			t.Fatal("the finding is lost")
 		}
+	}
+}
+
+func TestFindingsOfRelease06(t *testing.T) {
+	const file = `{"red_1": {"compacted": 7, "conditions": [{"name": "storage_failing", "text": "gone", "remedy": "To save it, run",
+		"command": ["a2VlbHNvbg=="], "since": "2026-01-02T03:04:05Z", "reason": "ONLY_COPY",
+		"plan": [{"steps": [{"action": "run", "target": "save it", "words": ["keelson"], "connects": true}]}]}]}}`
+	dir, logger := t.TempDir(), slog.New(slog.DiscardHandler)
+	assert.OK(t, os.WriteFile(filepath.Join(dir, "conditions-v1.json"), []byte(file), 0o600))
+	want := finding{Compacted: 7, Conditions: []condition.Condition{{
+		Name: condition.StorageFailing, Text: "gone", Reason: reason.OnlyCopy,
+		Since: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), Plan: remedy.Do(remedy.Call("save it", "keelson")),
+	}}}
+	for _, writer := range []string{"0.6", "this release"} {
+		f := openFindings(dir, logger)
+		if got := f.of("red_1"); !reflect.DeepEqual(got, want) {
+			t.Errorf("from %s: got %#v", writer, got)
+		}
+		assert.OK(t, f.write(f.all))
 	}
 }

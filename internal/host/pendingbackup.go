@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/keelson-io/keelson/drivers/datadir"
+	"github.com/keelson-io/keelson/internal/backup/audit"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/server"
@@ -40,11 +41,12 @@ type pendingBackup struct {
 	notUploaded error
 }
 
-func (h *Host) backupBehind() condition.Condition {
-	return condition.Condition{
-		Name: condition.BackupBehind, Text: "the store was unloaded, and its continuous backup may lack its last writes",
-		Plan: repairBackup(h.settings.backup.name, nil, "Until it succeeds, the store's data is the only copy of those writes"),
+func (d *pendingBackup) condition() condition.Condition {
+	text := "the store was unloaded, and its continuous backup may lack its last writes"
+	if d.notUploaded != nil {
+		text += ": " + audit.Cause(d.notUploaded)
 	}
+	return condition.Condition{Name: condition.BackupBehind, Text: text}
 }
 
 // findPendingBackups is called at the start. Each store without a backed-up marker has a pending backup.

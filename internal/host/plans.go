@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/keelson-io/keelson/internal/backup/restore"
 	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/host/admin"
 	"github.com/keelson-io/keelson/internal/host/catalog"
@@ -24,60 +23,44 @@ import (
 // The code below has the plans for the provider, who has the host's commands but no certificate of a store. A store's own plan is translated
 // by its steps and by the condition's reason, and never by its words.
 
-const (
-	theCustomer = "the store's customer"
-	oldVersions = "the old versions of keys, but no current value"
-)
+const theCustomer = "the store's customer"
 
 // provider makes the plans for one store.
 type provider struct {
 	*catalog.Entry
-	// data names the store's directory or schema.
-	data string
-	host *settings
-}
-
-func (h *Host) providerOf(e *catalog.Entry) provider {
-	p := provider{Entry: e, data: "the schema " + e.Location, host: &h.settings}
-	if h.database == nil {
-		p.data = restore.Absolute(filepath.Join(h.settings.storesDir, e.Location))
-	}
-	return p
+	host *Host
 }
 
 func (p provider) call(purpose, verb string, flags ...string) remedy.Step {
 	return admin.Call(purpose, verb, p.Name, flags...)
 }
 
-// orRestore adds the way that replaces the store's data.
-func (p provider) orRestore(plan remedy.Plan, clause string) remedy.Plan {
-	if p.host.backup.continuous == 0 {
-		return plan.OrIf(clause, p.call("restore the store from a snapshot", "restore", "--from=SNAPSHOT")).Losing("the writes after that snapshot")
+func (p provider) raiseQuota() remedy.Step { return p.call("raise its quota", "set", "--quota=SIZE") }
+
+// restoreIf returns the way that replaces the store's data.
+func (p provider) restoreIf(clause string) remedy.Plan {
+	if p.host.settings.backup.continuous == 0 {
+		return remedy.If(clause, p.call("restore the store from a snapshot", "restore", "--from=SNAPSHOT")).Losing("the writes after that snapshot")
 	}
-	return plan.OrIf(clause, p.call("restore the store from its backup", "restore")).Losing("the writes that the backup lacks")
+	return remedy.If(clause, p.call("restore the store from its backup", "restore")).Losing("the writes that the backup lacks")
 }
 
 func (p provider) failed(err error) condition.Condition {
-	const loadsAgain = "The host loads the store again when the next client connects, or when you run keelson status"
-	clause, step := "you can end that cause", remedy.Correct(p.data)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		clause, step = "the data was only moved", remedy.PutBack(p.data)
-	case errors.Is(err, fs.ErrPermission):
-		clause, step = "", remedy.Permit(p.data, err)
-	case errors.Is(err, syscall.ENOSPC):
-		clause, step = "", remedy.FreeSpace(p.data)
+	c := condition.Condition{Name: condition.StoreFailed, Text: "the store has failed: " + err.Error(), Since: time.Now()}
+	switch dir := filepath.Join(p.host.place(), p.Location); {
+	case p.host.database == nil && errors.Is(err, fs.ErrPermission):
+		c.Plan = remedy.Do(remedy.Permit(dir, err))
+	case p.host.database == nil && errors.Is(err, syscall.ENOSPC):
+		c.Plan = remedy.Do(remedy.FreeSpace(dir))
+	default:
+		c.Plan = p.restoreIf("the data is lost or damaged")
 	}
-	plan := remedy.If(clause, step.Noting(loadsAgain))
-	if clause != "" {
-		plan = p.orRestore(plan, "the data is lost or damaged")
-	}
-	return condition.Condition{Name: condition.StoreFailed, Text: "the store has failed: " + err.Error(), Since: time.Now(), Plan: plan}
+	return c
 }
 
 func (p provider) refuses(why error) condition.Condition {
 	suspend, resume := p.call("suspend the store", "suspend"), p.call("resume the store", "resume")
-	restoring := p.orRestore(nil, "you want its earlier data back")
+	restoring := p.restoreIf("you want its earlier data back")
 	restoring[0].Steps = []remedy.Step{suspend, restoring[0].Steps[0], resume}
 	return condition.Condition{
 		Name: condition.StoreFailed, Text: "the store refuses all requests: " + why.Error(),
@@ -85,45 +68,35 @@ func (p provider) refuses(why error) condition.Condition {
 	}
 }
 
-func storeLoadsLong() condition.Condition {
-	return condition.Condition{
-		Name: condition.StoreFailed, Text: "the store has been loading for over a minute, and its clients wait",
-		Plan: remedy.Do(remedy.Wait("it has loaded").Noting("A very large store may need that long. Otherwise the host's log says what it waits for")),
-	}
-}
-
 // translate returns a condition that the store reports, with a plan for the provider.
 func (p provider) translate(c condition.Condition) condition.Condition {
-	if c.Name == condition.NoLeader {
-		c.Text = "this store takes no writes, although the host can read its catalog"
-	}
-	c.Plan = p.planFor(c)
-	if p.State == catalog.Suspended && c.Name != condition.WritesLost {
-		c.Plan = p.whileSuspended(c.Plan)
+	switch {
+	case c.Name == condition.WritesLost && c.Reason != reason.RaftLogCut: // with that reason the store serves, and the note is in its directory
+		c.Plan = admin.WritesLost(p.Name, 0).Plan
+	case p.State == catalog.Suspended: // the host checks no such store, so no other way would end the condition
+		c.Plan = remedy.If("the store may serve its clients again", p.call("resume the store", "resume"))
+	case c.Name == condition.FullSoon:
+		c.Plan = remedy.If("the store should grow", p.raiseQuota())
+	case lacksSpace(c.Name):
+		c.Plan = makeRoom(admin.Command("reclaim", p.Name), p.raiseQuota())
+	case hasOnlyCopy(c):
+		c.Plan = p.saveOnlyCopy()
+	default:
+		c.Plan = p.ways(c.Plan)
 	}
 	return c
 }
 
-func (p provider) planFor(c condition.Condition) remedy.Plan {
-	reclaim := p.call("reclaim the space of old versions", "reclaim")
-	raise := p.call("raise its quota", "set", "--quota=SIZE")
-	switch {
-	case c.Name == condition.NoSpace, c.Name == condition.NearlyFull:
-		return remedy.Do(reclaim).Losing(oldVersions).OrIf("the live keys fill the store", raise, reclaim).Losing(oldVersions)
-	case c.Name == condition.FullSoon:
-		return remedy.Do(remedy.Tell(theCustomer)).OrIf("the store should grow", raise)
-	case c.Name == condition.AtQuota:
-		return remedy.Do(remedy.Tell(theCustomer + ", who has set that quota"))
-	case c.Name == condition.NoCompaction, c.Name == condition.OldBytes:
-		return remedy.Do(reclaim.Noting("The condition returns unless " + theCustomer + " compacts more often")).Losing(oldVersions)
-	case c.Name == condition.NoLeader:
-		return p.orRestore(remedy.If("the data was only moved or renamed", remedy.PutBack(p.data).Noting("The host's log has the cause")), "the data is gone")
-	case c.Name == condition.WritesLost && c.Reason != reason.RaftLogCut: // with that reason the store serves, and the note is in its directory
-		return admin.WritesLost(p.Name, 0).Plan
-	case hasOnlyCopy(c):
-		return p.saveOnlyCopy()
-	}
-	return p.ways(c.Plan)
+// lacksSpace reports whether the store's own plan for a condition would change a setting, which all stores of a host share.
+func lacksSpace(name condition.Name) bool {
+	basis := name.Kind().Basis
+	return name == condition.NoSpace || basis == condition.BySize || basis == condition.ByOldVersions
+}
+
+// makeRoom returns the plan for such a condition. grow is the step that leads to a larger quota.
+func makeRoom(reclaim []string, grow remedy.Step) remedy.Plan {
+	return remedy.Do(remedy.Call("free the space of old versions", reclaim...)).Losing("the old versions of keys, but no current value").
+		OrIf("the store should grow", grow)
 }
 
 // ways translates each way of a plan.
@@ -140,15 +113,14 @@ func hasOnlyCopy(c condition.Condition) bool {
 	return c.Name == condition.StorageFailing && c.Reason == reason.OnlyCopy
 }
 
+// saveOnlyCopy returns the plan for such a condition. It must not suspend the store before the data is saved.
 func (p provider) saveOnlyCopy() remedy.Plan {
 	const gone = "the data is gone"
-	plan := remedy.If("a mount, a link or a move is the cause",
-		remedy.PutBack(p.data).Noting("Until then, suspending the store or restarting the host would drop the data in memory"))
-	if p.host.backup.continuous != 0 {
-		return p.orRestore(plan, gone)
+	if p.host.settings.backup.continuous != 0 {
+		return p.restoreIf(gone)
 	}
 	save := askCustomer(remedy.Call("save a snapshot", "keelson", "snapshot", "save", "snapshot.db", "--lost-quorum"))
-	return plan.OrIf(gone, save, p.call("restore the store from that file", "restore", "--from=snapshot.db")).Losing("the writes after the snapshot")
+	return remedy.Do(save).OrIf(gone, save, p.call("restore the store from that file", "restore", "--from=snapshot.db")).Losing("the writes after the snapshot")
 }
 
 // steps translates one way. The host's commands take the place of the store's.
@@ -164,9 +136,9 @@ func (p provider) steps(way []remedy.Step) (all []remedy.Step) {
 		case s.Action == remedy.ActionDeleteKeys:
 			s = remedy.Tell(theCustomer + " to delete keys under " + s.Target)
 		case s.Action == remedy.ActionStop: // the other stores must go on serving
-			s = remedy.Run("suspend the store", admin.Command("suspend", p.Name, p.host.adminFlag)...)
+			s = remedy.Run("suspend the store", admin.Command("suspend", p.Name, p.host.settings.adminFlag)...)
 		case s.Action == remedy.ActionStart:
-			s = remedy.Run("resume the store", admin.Command("resume", p.Name, p.host.adminFlag)...)
+			s = remedy.Run("resume the store", admin.Command("resume", p.Name, p.host.settings.adminFlag)...)
 		}
 		all = append(all, s)
 	}
@@ -180,70 +152,31 @@ func runs(s remedy.Step, words ...string) bool {
 
 // askCustomer hands over a command that needs a certificate of the store.
 func askCustomer(s remedy.Step) remedy.Step {
-	if s.Action == remedy.ActionQuote {
-		s.Target += ". With a certificate of the store, run"
-		s.Connects = false
-		return s
-	}
-	tell := remedy.Tell(theCustomer + " to " + s.Target).Noting(s.Note)
+	tell := remedy.Tell(theCustomer + " to " + s.Target)
 	tell.Words = s.Words
 	return tell
-}
-
-// whileSuspended lets each way resume the store. Only a restore works before that.
-func (p provider) whileSuspended(plan remedy.Plan) remedy.Plan {
-	all := remedy.If("the store should stay suspended", remedy.Wait("it is resumed").Noting("The condition stays until then"))
-	resume := []remedy.Step{p.call("resume the store", "resume")}
-	for _, way := range plan {
-		if slices.ContainsFunc(way.Steps, func(s remedy.Step) bool { return runs(s, "store", "restore") }) {
-			way.Steps = slices.Concat(way.Steps, resume)
-		} else {
-			way.Steps = slices.Concat(resume, way.Steps)
-		}
-		all = append(all, way)
-	}
-	return all
 }
 
 // The code below has the plans for a store's customer, who has the store's commands, and must learn nothing about the host.
 
 const theProvider = "the provider of this store"
 
-// customersPlan is for a condition whose kind is ForCustomer. The store's own plan may name the host's flags and its backup.
+// customersPlan is for a condition whose kind is ForCustomer. It drops the ways that name the host's settings, files or backup.
 func customersPlan(c condition.Condition) remedy.Plan {
-	reclaim := remedy.Call("reclaim the space of old versions", "keelson", "reclaim")
-	larger := remedy.If("you need a larger quota", remedy.Tell(theProvider))
-	switch c.Name {
-	case condition.NoSpace, condition.NearlyFull:
-		return remedy.Do(reclaim).Losing(oldVersions).
-			OrIf("the live keys fill the store", remedy.DeleteKeys("the largest prefixes"), reclaim).Losing("those keys").Or(larger)
-	case condition.FullSoon:
-		return remedy.Do(remedy.Call("find the client that writes the most", "keelson", "top", "--once"), remedy.Throttle("that client")).Or(larger)
-	case condition.NoCompaction, condition.OldBytes:
-		return remedy.Do(reclaim.Noting("The condition returns unless a client compacts the store more often")).Losing(oldVersions)
-	case condition.FreeSpace:
-		return remedy.Do(remedy.Call("defragment the database", "keelson", "reclaim")).Losing(oldVersions)
-	case condition.DamagedValue:
-		return damageForCustomer(c)
+	if lacksSpace(c.Name) && c.Name != condition.FullSoon {
+		return makeRoom([]string{"keelson", "reclaim"}, remedy.Tell(theProvider))
 	}
-	return c.Plan
-}
-
-// damageForCustomer keeps the ways that do without the damaged value. A way that repairs it may name the host's backup.
-func damageForCustomer(c condition.Condition) remedy.Plan {
-	own := slices.DeleteFunc(slices.Clone(c.Plan), func(way remedy.Way) bool {
-		return slices.ContainsFunc(way.Steps, func(s remedy.Step) bool { return runs(s, "backup", "heal") || s.Action == remedy.ActionQuote })
-	})
-	_, command := c.Released()
-	switch {
-	case runs(remedy.Step{Words: command}, "reclaim"):
-		own = remedy.If("you have no backup with that value", remedy.Call("discard the damaged version", command...)).
-			Losing("the old versions of all keys, up to the revision that replaced the damaged one")
-	case c.Reason != reason.NoSoundCopy, len(own) == 0:
-		own = remedy.Do(remedy.Tell(theProvider + ", who may have an intact copy"))
+	needsHost := func(s remedy.Step) bool {
+		if runs(s, "backup", "heal") {
+			return !slices.Equal(s.Words[3:], []string{"--from=BACKUP"})
+		}
+		return !(s.Action == remedy.ActionRun && s.Connects || s.Action == remedy.ActionTell || s.Action == remedy.ActionWait)
 	}
-	heal := remedy.If("you have a backup or a snapshot of your own", remedy.Call("repair the value from it", "keelson", "backup", "heal", "--from=BACKUP"))
-	return slices.Insert(own, 1, heal...)
+	own := c.Plan.Without(func(w remedy.Way) bool { return slices.ContainsFunc(w.Steps, needsHost) })
+	if _, sure := own.Sure(); !sure && len(own) < len(c.Plan) {
+		return remedy.Do(remedy.Tell(theProvider)).Or(own)
+	}
+	return own
 }
 
 // forCustomer returns an interceptor that takes the host's affairs out of a store's overview.
@@ -272,10 +205,7 @@ func (h *Host) forCustomer(store string) grpc.UnaryServerInterceptor {
 			}
 		}
 		for i, m := range o.Conditions {
-			c := condition.Condition{
-				Name: condition.Name(m.Name), Since: time.UnixMilli(m.SinceUnixMs), Text: m.Text, Reason: reason.Reason(m.Reason),
-				Plan: remedy.Decode(m.Plan, m.Remedy, condition.Words[string](m.Command)),
-			}
+			c := condition.FromMessage(m)
 			switch {
 			case !c.Name.Kind().ForCustomer:
 				c = health.Withhold(c, theProvider)
@@ -284,7 +214,7 @@ func (h *Host) forCustomer(store string) grpc.UnaryServerInterceptor {
 			default:
 				c.Plan = customersPlan(c)
 			}
-			o.Conditions[i] = health.Messages([]condition.Condition{c})[0]
+			o.Conditions[i] = c.Message()
 		}
 		promisesForCustomer(o)
 		return o, nil

@@ -53,8 +53,8 @@ func (h *Host) Prove(ctx context.Context, within time.Duration) map[string]condi
 	}
 	_ = g.Wait() // has no error
 	for _, answer := range all {
-		for p, e := range own {
-			answer[p] = condition.Weigh(answer[p], e)
+		for _, p := range condition.Promises {
+			answer[p] = condition.Weigh(answer[p], own[p])
 		}
 	}
 	return all
@@ -81,7 +81,7 @@ func (h *Host) proveStore(ctx context.Context, e *catalog.Entry, q condition.Que
 	h.mu.Unlock()
 	answer := condition.Unanswered("the store could not be loaded in time")
 	if !e.Serves() {
-		return withoutVisit(h.proveIdle(ctx, e, q))
+		return h.proveIdle(ctx, e, q)
 	}
 	if !loaded {
 		if answer = h.proveIdle(ctx, e, q); answer.Well() {
@@ -97,17 +97,6 @@ func (h *Host) proveStore(ctx context.Context, e *catalog.Entry, q condition.Que
 	defer leave()
 	q.Within = time.Until(deadline)
 	return t.hosted.Conditions().Ask(ctx, q).Despite(nil)
-}
-
-// withoutVisit adds the remedy for a store that the host must not load.
-func withoutVisit(answer condition.Answer) condition.Answer {
-	for p, e := range answer {
-		if !e.State.Well() {
-			e.Text += ". The store is checked and backed up again once it accepts clients"
-			answer[p] = e
-		}
-	}
-	return answer
 }
 
 // proveIdle looks at a store without loading it.
@@ -189,9 +178,5 @@ func promisesForCustomer(o *usagepb.OverviewResponse) {
 		}
 		answer[condition.Promise(m.Name)] = e
 	}
-	var holding []condition.Condition
-	for _, m := range o.Conditions {
-		holding = append(holding, condition.Condition{Name: condition.Name(m.Name)})
-	}
-	o.Promises = health.PromiseMessages(answer.Despite(holding))
+	o.Promises = health.PromiseMessages(answer.Despite(health.Join(o)))
 }

@@ -152,7 +152,7 @@ func (h *Host) runTenant(ctx context.Context, t *tenant) error {
 		ready: func(p *server.HostedStore) {
 			t.server = p.Clients()
 			t.hosted = p
-			t.watch = h.newStoreWatch(t.entry.Location, p)
+			t.watch = &storeWatch{host: h, hosted: p, location: t.entry.Location, began: time.Now(), inherited: h.findings.of(t.entry.Location)}
 			if delayEnd() {
 				context.AfterFunc(ctx, func() { time.AfterFunc(2*lastCheckTime, end) }) // a check may hang on the disk
 				go func() {
@@ -205,7 +205,7 @@ func (h *Host) tenantEnded(t *tenant, err error, ran time.Duration) {
 		return
 	}
 	if t.diverged == nil && !errors.As(err, new(*loss.Error)) { // those are writes_lost
-		h.findings.add(t.entry.Location, h.providerOf(t.entry).failed(err))
+		h.findings.add(t.entry.Location, provider{t.entry, h}.failed(err))
 	}
 	count := 1
 	if last := h.failures[name]; last != nil && ran < reloadBackoff.Max {

@@ -191,7 +191,9 @@ func (h *Host) recheck(ctx context.Context, name string) {
 	}
 	defer leave()
 	if t.watch.check(ctx) {
-		for !t.watch.settled() && !t.hosted.Backups().Failing() && wait.Sleep(ctx, visitCheck) {
+		t.watch.audit(ctx)
+		for t.hosted.Healing() && !t.hosted.Backups().Failing() && wait.Sleep(ctx, visitCheck) {
 		}
+		t.watch.conditions() // updates the finding
 	}
 }

@@ -484,25 +484,25 @@ var Kinds = []Kind{
 	{
 		Name: StoreFailed, Severity: Critical, Breaks: []Promise{Serves},
 		Meaning: "A host (`keelson host`) cannot load one of its stores, or that store has stopped or rejects all requests",
-		FindOut: "what the host's log says about that store",
-		Page:    "docs/advanced/many-stores.md#what-the-stores-share",
+		FindOut: "whether the store's data is in its place, and intact",
+		Page:    "docs/advanced/many-stores.md#if-a-store-fails",
 	},
 	{
 		Name: DamagedEntry, Severity: Critical, Breaks: []Promise{Serves, Restart},
 		Meaning: "A host cannot read a store's entry in its catalog, the list of stores and their settings. No client can connect to that store",
-		FindOut: "whether the backup has that store's settings",
+		FindOut: "whether you have a copy of that entry",
 		Page:    "docs/advanced/many-stores.md#a-damaged-entry",
 	},
 	{
 		Name: BackupBehind, Severity: Critical, Breaks: []Promise{Restore},
 		Meaning: "A host has unloaded (closed) a store, and the store's last writes may not have reached the continuous backup",
-		FindOut: "whether the backup's destination responds",
-		Page:    "docs/advanced/many-stores.md#what-the-stores-share",
+		FindOut: "why the host cannot write to the backup's destination",
+		Page:    "docs/advanced/many-stores.md#back-up-and-restore",
 	},
 	{
 		Name: CatalogUnsaved, Severity: Critical, Breaks: []Promise{Restore},
 		Meaning: "A host could not back up a store's entry in its catalog, the list of stores and their settings",
-		FindOut: "whether the backup's destination responds",
+		FindOut: "why the host cannot write to the backup's destination",
 		Page:    "docs/advanced/many-stores.md#back-up-and-restore",
 	},
 	{

@@ -44,31 +44,31 @@ func (c Condition) Connected(flags []string) Condition {
 	return c
 }
 
-// jsonForm is what scripts read in the output of keelson status. It is also in a server's info file, and in its view.
+// jsonForm is what scripts read in the output of keelson status. It is also in a server's info file and view, and in a host's findings.
 type jsonForm struct {
 	Store    string          `json:"store,omitempty"`
 	Name     Name            `json:"name"`
 	Severity Severity        `json:"severity"`
 	Since    time.Time       `json:"since,omitzero"`
-	Servers  []string        `json:"servers"`
+	Servers  []string        `json:"servers,omitzero"`
 	Text     string          `json:"text"`
 	Remedy   string          `json:"remedy"`
 	Plan     json.RawMessage `json:"plan,omitempty"`
+	Reason   reason.Reason   `json:"reason,omitempty"`
 	// Command is a line for a shell. A server of 0.6 has a list of words there, and refuses a line from another server.
 	Command any `json:"command,omitempty"`
 }
 
 // MarshalJSON implements json.Marshaler.
 func (c Condition) MarshalJSON() ([]byte, error) {
+	form := jsonForm{Store: c.Store, Name: c.Name, Severity: c.Severity(), Since: c.Since, Servers: c.Servers, Text: c.Text}
+	if !c.client {
+		form.Remedy, form.Plan, form.Reason = c.FullRemedy(), c.Plan.Encode(), c.Reason
+		return json.Marshal(form)
+	}
 	text, command := c.Released()
-	form := jsonForm{
-		Store: c.Store, Name: c.Name, Severity: c.Severity(), Since: c.Since, Servers: append([]string{}, c.Servers...),
-		Text: c.Text, Remedy: text, Plan: c.Plan.Encode(),
-	}
-	if c.client {
-		form.Plan = c.ways().Encode()
-	}
-	if c.client && len(command) > 0 {
+	form.Remedy, form.Plan = text, c.ways().Encode()
+	if len(command) > 0 {
 		form.Command = remedy.Words(command).String()
 	}
 	return json.Marshal(form)
@@ -81,6 +81,6 @@ func (c *Condition) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	*c = FromMessage(&usagepb.Condition{Name: string(form.Name), Severity: string(form.Severity), Text: form.Text, Remedy: form.Remedy, Plan: form.Plan})
-	c.Store, c.Since, c.Servers = form.Store, form.Since, form.Servers
+	c.Store, c.Since, c.Servers, c.Reason = form.Store, form.Since, form.Servers, form.Reason
 	return nil
 }

@@ -104,13 +104,16 @@ func Well(all []condition.Condition) bool {
 	return !slices.ContainsFunc(all, func(c condition.Condition) bool { return c.Severity() != condition.Advice })
 }
 
+var failingDestination = []condition.Name{
+	condition.BackupUnmounted, condition.BackupFailing, condition.WitnessFailing, condition.BackupBehind, condition.CatalogUnsaved,
+}
+
 // DropHarmful removes the ways that accept a loss or create a directory, while the destination of a backup or a witness fails.
 // That destination may have what seems lost, and a new directory would hide that its share is not mounted.
 func DropHarmful(all []condition.Condition) {
 	for i, c := range all {
 		blind := slices.ContainsFunc(all, func(other condition.Condition) bool {
-			failing := other.Name == condition.BackupUnmounted || other.Name == condition.BackupFailing || other.Name == condition.WitnessFailing
-			return failing && (other.Store == "" || other.Store == c.Store)
+			return slices.Contains(failingDestination, other.Name) && (other.Store == "" || other.Store == c.Store)
 		})
 		if blind {
 			all[i].Plan = c.Plan.Without(func(w remedy.Way) bool {

@@ -14,7 +14,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
@@ -62,13 +61,13 @@ func TestNoSpaceOutlastsUnloadAndRestart(t *testing.T) {
 	if c := m.see("no_space", "red"); c.Since != before.Since || !strings.Contains(c.Remedy, "keelson store set red --quota") {
 		t.Errorf("got %+v after %+v", c, before)
 	}
-	m.wantShown("show red", "no_space", "critical since "+before.Since, "keelson store reclaim red"+socket)
+	m.wantShown("show red", "no_space", "Critical", "keelson store reclaim red"+socket)
 	if out := m.wantWithheld("red"); !strings.Contains(out, "keelson reclaim") || strings.Contains(out, "paused") {
 		t.Errorf("the customer's status:\n%s", out)
 	}
 	m.awaitUnloaded()
 	m.follow(m.see("no_space", "red"), operating{way: 1, choices: []string{"SIZE", "100MB"}})
-	if c := m.see("no_space", "paused"); c.Command != "" || !strings.Contains(c.Remedy, "keelson store resume paused") {
+	if c := m.see("no_space", "paused"); !strings.HasPrefix(c.Command, "keelson store resume paused") || c.Plan[0].If == "" {
 		t.Errorf("the suspended store has %+v", c)
 	}
 	m.run("delete paused")
@@ -98,7 +97,7 @@ func TestBuriedWritesOutlastUnload(t *testing.T) {
 }
 
 func TestStoresThatCannotServe(t *testing.T) {
-	operator.Demand(t, "store_failed", "damaged_entry")
+	operator.Demand(t, "damaged_entry")
 	t.Parallel()
 	m := newMishap(t, 1, "--data-dir=data")
 	m.create("gone", "torn")
@@ -112,9 +111,22 @@ func TestStoresThatCannotServe(t *testing.T) {
 	})
 	m.wantRefused("gone")
 	m.whileStopped(func() error { return nil })
-	m.cure("store_failed", "gone", m.repairing(remedy.ActionPutBack, data, func() error { return os.Rename(m.File("away"), data) }))
-	m.awaitUnloaded() // long before --idle-time
-	m.cure("damaged_entry", "torn", operating{choices: []string{"CLIENT", "torn", "SOURCE", "dir:" + torn}})
+	if c := m.see("store_failed", "gone"); !strings.Contains(c.Text, "data is missing") || c.Plan[0].If == "" {
+		t.Errorf("the data is only moved, but the status has %+v", c)
+	}
+	assert.OK(t, os.Rename(m.File("away"), data))
+	m.seeEnd("store_failed", "gone")
+	m.awaitUnloaded()                                         // long before --idle-time
+	m.findsOut(m.see("damaged_entry", "torn"), func() error { // the steps of the manual
+		for _, line := range []string{
+			"store delete torn --forget", "store create torn --client-name torn --suspended", "migrate --from dir:" + torn + " --to store:torn",
+			"store resume torn", "store accept torn",
+		} {
+			m.paste("keelson " + line + socket)
+		}
+		return nil
+	})
+	m.seeEnd("damaged_entry", "torn")
 	m.wantValue("gone", "kept")
 	m.wantValue("torn", "kept")
 }
@@ -163,7 +175,10 @@ func TestDatabaseIsAway(t *testing.T) {
 	if !m.inMetric("storage_failing", "") || m.inMetric("no_leader", "red") {
 		t.Error("the metric does not blame the host alone")
 	}
-	m.follow(down, m.repairing(remedy.ActionStartOther, remedy.Database, func() error { return m.db.Primary.Restart(t.Context()) }))
+	if !strings.Contains(down.Text, "cannot read its catalog") && !strings.Contains(down.Text, "has not returned") {
+		t.Errorf("got %+v", down)
+	}
+	assert.OK(t, m.db.Primary.Restart(t.Context()))
 	m.seeEnd("storage_failing", "")
 	m.seeEnd("no_leader", "red")
 
@@ -172,10 +187,10 @@ func TestDatabaseIsAway(t *testing.T) {
 	schema := filepath.Base(m.dataOf("red"))
 	_, err := m.db.Primary.Query(t.Context(), "ALTER SCHEMA "+schema+" RENAME TO away")
 	assert.OK(t, err)
-	m.cure("no_leader", "red", m.repairing(remedy.ActionPutBack, "the schema "+schema, func() error {
-		_, err := m.db.Primary.Query(t.Context(), "ALTER SCHEMA away RENAME TO "+schema)
-		return err
-	}))
+	m.see("no_leader", "red")
+	_, err = m.db.Primary.Query(t.Context(), "ALTER SCHEMA away RENAME TO "+schema)
+	assert.OK(t, err)
+	m.seeEnd("no_leader", "red")
 }
 
 func TestConditionsOfTheBackup(t *testing.T) {
@@ -193,14 +208,13 @@ func TestConditionsOfTheBackup(t *testing.T) {
 	m.mustPut(0, "red")
 	m.run("set red --quota 50MB")
 	behind, unsaved := m.see("backup_behind", "red"), m.see("catalog_unsaved", "red")
-	repair := m.repairing(remedy.ActionRepairPlace, m.backups, sync.OnceValue(func() error {
-		return errors.Join(os.Remove(m.backups), os.Rename(m.File("away"), m.backups))
-	}))
-	once := repair.hands[remedy.ActionRepairPlace] // the plan of catalog_unsaved knows the cause
-	repair.hands[remedy.ActionMoveAway], repair.hands[remedy.ActionCreate] = once, once
+	if !strings.Contains(unsaved.Text, "not a directory") {
+		t.Errorf("the text lacks the error: %s", unsaved.Text)
+	}
+	repair := sync.OnceValue(func() error { return errors.Join(os.Remove(m.backups), os.Rename(m.File("away"), m.backups)) })
 	m.whileStopped(func() error { // the host would retry only after a long pause
-		m.follow(behind, repair)
-		m.follow(unsaved, repair)
+		m.findsOut(behind, repair)
+		m.findsOut(unsaved, repair)
 		return nil
 	})
 	nodetest.AwaitBackup(t, m.folder("red"), m.mustPut(0, "red"))

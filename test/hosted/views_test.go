@@ -125,8 +125,9 @@ func (m *mishap) see(name, store string) shownCondition {
 	if m.t.Log(screen); !strings.Contains(screen, name) {
 		m.t.Errorf("the screen lacks %s", name)
 	}
-	for _, step := range c.Plan.Steps() {
-		if len(step.Words) > 0 && !strings.Contains(screen, "  "+step.Words.String()+"\n") && !strings.Contains(screen, "Also in") {
+	way, _ := c.Plan.Sure()
+	for _, step := range way.Steps {
+		if len(step.Words) > 0 && !strings.Contains(screen, "  "+step.Words.String()+"\n") && !strings.Contains(screen, "also holds in") {
 			m.t.Errorf("the screen lacks the line %s", step.Words)
 		}
 	}
@@ -167,6 +168,12 @@ func (m *mishap) cure(name, store string, o operating) string {
 // repairing returns the hand for one action on one target.
 func (m *mishap) repairing(action remedy.Action, target string, repair func() error) operating {
 	return operating{hands: operator.Hands{action: operator.Only(m.t, target, func() { assert.OK(m.t, repair()) })}}
+}
+
+// findsOut is for a condition without a way. It repairs the fault as an operator does who has found the cause.
+func (m *mishap) findsOut(c shownCondition, repair func() error) {
+	m.t.Helper()
+	operator.Follow(m.t, c.Name, c.Plan[0], operator.Hands{remedy.ActionQuote: func(remedy.Step, string) { assert.OK(m.t, repair()) }})
 }
 
 // accepting chooses the way of a plan that accepts a loss.

@@ -11,6 +11,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
+	"github.com/keelson-io/keelson/test/kit/operator"
 )
 
 // This file follows the further ways of a host's plans, which restore or delete a store.
@@ -46,6 +47,7 @@ func (m *mishap) awaitSaved() {
 }
 
 func TestLostStoreIsRestored(t *testing.T) {
+	operator.Demand(t, "store_failed")
 	t.Parallel()
 	m := newMishap(t, 1, "--data-dir=data")
 	m.create("gone", "running")

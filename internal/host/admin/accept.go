@@ -20,21 +20,18 @@ import (
 // Conditions returns the conditions that an entry records. They hold on all hosts, whether or not the store is loaded.
 func Conditions(e *catalog.Entry) (list []condition.Condition) {
 	if e.State == catalog.Damaged {
-		list = append(list, condition.Condition{
-			Name: condition.DamagedEntry, Text: "the store's entry in the catalog is damaged, so no client can connect",
-			Plan: damagedEntryPlan(e.Name),
-		})
+		list = append(list, condition.Condition{Name: condition.DamagedEntry, Text: "the store's entry in the catalog is damaged, so no client can connect"})
 	}
 	if w := e.WentBack; w != nil {
-		text := "the catalog lost changes to this store, and those changes have since been repeated"
-		plan := remedy.Do(Call("let the store serve again", "accept", e.Name))
+		c := condition.Condition{Name: condition.CatalogWentBack, Since: w.Since, Text: "the catalog lost changes to this store, and those changes have since been repeated"}
+		accept := Call("let the store serve again", "accept", e.Name)
 		if lost := lostChanges(e); len(lost) > 0 {
-			plan = remedy.If("you have repeated the lost changes that you still want", plan.Steps()...).Losing("the other changes")
-			text = "the catalog has lost changes of this store: " + strings.Join(lost, "; ")
+			c.Text = "the catalog has lost changes of this store: " + strings.Join(lost, "; ")
+			c.Plan = remedy.If("you have repeated the lost changes that you still want", accept).Losing("the other changes")
+		} else if e.Lost == 0 { // that command would accept the lost writes too
+			c.Plan = remedy.Do(accept)
 		}
-		list = append(list, condition.Condition{
-			Name: condition.CatalogWentBack, Text: text, Since: w.Since, Plan: plan,
-		})
+		list = append(list, c)
 	}
 	if e.Lost > 0 {
 		list = append(list, WritesLost(e.Name, e.Lost))
@@ -46,18 +43,6 @@ func Conditions(e *catalog.Entry) (list []condition.Condition) {
 		})
 	}
 	return list
-}
-
-func damagedEntryPlan(name string) remedy.Plan {
-	return remedy.If("you have no current copy of the entry",
-		Call("remove the entry, which leaves the store's data untouched", "delete", name, "--forget"),
-		Call("create the store again", "create", name, "--client-name=CLIENT", "--suspended"),
-		remedy.Call("copy its data", "keelson", "migrate", "--from=SOURCE", "--to=store:"+name).
-			Noting("SOURCE is the store's old directory or schema, whose name begins with "+name+"_: see docs/advanced/many-stores.md#a-damaged-entry"),
-		Call("resume the store", "resume", name),
-		Call("let the new settings replace those in a backup", "accept", name),
-	).Losing("the store's settings").
-		OrIf("you have one", remedy.PutBack("the store's entry in the catalog"), remedy.Restart())
 }
 
 // WritesLost returns the condition of a store that has lost writes up to a revision.

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -75,12 +76,37 @@ func TestConditionsOfLoadedStores(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.applied = w.listing
-	w.stats = map[string]Stats{"red": {Loaded: true, Conditions: []condition.Condition{{Name: condition.BuriedWrites}, {Name: condition.WritesLost}}}}
+	w.stats = map[string]Stats{"red": {Loaded: true}}
+	w.health.Conditions = map[string][]condition.Condition{"red": {{Name: condition.BuriedWrites}, {Name: condition.WritesLost}}}
 	registry := prometheus.NewPedanticRegistry()
 	registry.MustRegister(w.Collector())
 	families, err := registry.Gather()
 	if err != nil || families[0].GetName() != condition.Metric || len(families[0].Metric) != 2 {
 		t.Errorf("got %v, %v", families, err)
+	}
+}
+
+// One command accepts both losses, so the harmless one must not lead to it.
+func TestRepeatedChangesAcceptNoLostWrites(t *testing.T) {
+	e := &catalog.Entry{Name: "red", ID: "red", Location: "here", State: catalog.Active}
+	seen := *e
+	e.WentBack = &catalog.WentBack{Seen: &seen}
+	if _, sure := Conditions(e)[0].Plan.Sure(); !sure {
+		t.Errorf("without lost writes: %v", Conditions(e)[0])
+	}
+	e.Lost = 5
+	if way, sure := Conditions(e)[0].Plan.Sure(); sure {
+		t.Errorf("with lost writes: %v", way)
+	}
+}
+
+func TestNoLossIsAcceptedWhileBackupFails(t *testing.T) {
+	for failing, wantAccept := range map[string]bool{"blue": true, "red": false, "": false} {
+		here := Health{Conditions: map[string][]condition.Condition{failing: {{Name: condition.CatalogUnsaved, Store: failing}}}}
+		lost := here.conditionsOf(&catalog.Entry{Name: "red", Lost: 5})[0]
+		if strings.Contains(lost.Plan.String(), "keelson store accept red") != wantAccept {
+			t.Errorf("while the backup of %q fails: %v", failing, lost)
+		}
 	}
 }
 

@@ -50,7 +50,7 @@ type Host interface {
 	Describe(s *catalog.Entry) (dataFlags, backupFlags []string)
 	// Listing returns the listing that the host has applied. It does not wait for the database.
 	Listing() *catalog.Listing
-	// Stats returns the stores that are loaded on this host, have failed here or have a condition here, by name.
+	// Stats returns the stores that are loaded on this host, or have failed here, by name.
 	Stats() map[string]Stats
 	Health() Health
 	// Check looks for the conditions of the host and its stores, until that is done or ctx ends.
@@ -61,7 +61,7 @@ type Host interface {
 
 // Stats is what a host knows about one store.
 type Stats struct {
-	// Loaded is false for a store that has failed. Only LastError and Conditions are set then.
+	// Loaded is false for a store that has failed. Only LastError is set then.
 	Loaded      bool
 	Connections int
 	Revision    int64
@@ -77,14 +77,10 @@ type Stats struct {
 	Slowed      time.Duration
 	// BackupFailing is set if this host's last attempt at a backup of the store has failed.
 	BackupFailing bool
-	// Conditions is the store's list on this host.
-	Conditions []condition.Condition
 	// Promises is what a loaded store has found at its last check.
 	Promises condition.Answer
 	// LastError is why the store last failed, or "".
 	LastError string
-	// Idle is set for a store that is not loaded, and has not failed. Only Conditions and BackupFailing are set then.
-	Idle bool
 }
 
 // Options configure a Service. All fields are required.
@@ -213,9 +209,8 @@ func unavailable(err error) error {
 	return status.Error(codes.Unavailable, err.Error())
 }
 
-// DamageAdvice says what to do about a store in the state catalog.Damaged.
-const DamageAdvice = "its entry in the catalog is damaged, so no client can connect. Its data is untouched. Put a copy of the entry back, and restart " +
-	`the host. Or forget the entry with "keelson store delete --forget", create the store again, and restore or migrate the data into it`
+// DamageAdvice describes a store in the state catalog.Damaged.
+const DamageAdvice = "its entry in the catalog is damaged, so no client can connect. Its data is untouched: see docs/advanced/many-stores.md#a-damaged-entry"
 
 // wrongState returns the error for a store that is damaged, deleted or not yet made.
 func wrongState(e *catalog.Entry) error {

@@ -38,6 +38,7 @@ type world struct {
 	applied *catalog.Listing
 	awaited int64
 	stats   map[string]Stats
+	health  Health
 	logged  bytes.Buffer
 
 	// steps counts the calls that reach the world. Those from failFrom to failTo fail, as do the answers of calls.
@@ -358,7 +359,7 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-func (*world) Health() Health        { return Health{} }
+func (w *world) Health() Health      { return w.health }
 func (*world) Check(context.Context) {}
 
 func (*world) Prove(context.Context, time.Duration) map[string]condition.Answer { return nil }

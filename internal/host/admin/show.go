@@ -38,15 +38,18 @@ func (s *Service) List(ctx context.Context, r *adminpb.StoreListRequest) (_ *adm
 			return nil, unavailable(err)
 		}
 	}
-	stats := s.host.Stats()
-	resp := &adminpb.StoreListResponse{Host: s.hostInfo(all, stats)}
-	ofHost := s.host.Health().Conditions
+	stats, here := s.host.Stats(), s.host.Health()
+	resp := &adminpb.StoreListResponse{Host: &adminpb.HostInfo{FreeDiskBytes: here.FreeDisk, BackupAgeSeconds: here.BackupAges, BackedUp: here.BackedUp}}
+	for _, name := range slices.Sorted(maps.Keys(here.Conditions)) {
+		if e := all.Stores[name]; e == nil || tombstone(e) { // the host itself, or a store that only the backup has
+			resp.Host.Conditions = append(resp.Host.Conditions, health.StoreMessages(here.conditionsOf(&catalog.Entry{Name: name}))...)
+		}
+	}
 	for _, name := range names(all) {
-		info := summary(all.Stores[name])
+		info, holding := summary(all.Stores[name]), here.conditionsOf(all.Stores[name])
 		info.Use = use(stats, name)
-		holding := conditionsOf(all.Stores[name], stats[name])
 		if answer, ok := answers[name]; ok {
-			info.Promises = health.PromiseMessages(answer.Despite(slices.Concat(holding, ofHost)))
+			info.Promises = health.PromiseMessages(answer.Despite(slices.Concat(holding, here.Conditions[""])))
 		}
 		setConditions(info, holding)
 		resp.Stores = append(resp.Stores, info)
@@ -60,9 +63,9 @@ func (s *Service) Show(ctx context.Context, r *adminpb.StoreRequest) (*adminpb.S
 	if err != nil {
 		return nil, err
 	}
-	info, stats := s.describe(e), s.host.Stats()
-	setConditions(info, conditionsOf(e, stats[e.Name]))
-	info.Use = use(stats, e.Name)
+	info := s.describe(e)
+	setConditions(info, s.host.Health().conditionsOf(e))
+	info.Use = use(s.host.Stats(), e.Name)
 	if e.State == catalog.Damaged {
 		info.Use = &adminpb.StoreUse{LastError: DamageAdvice}
 	}
@@ -73,7 +76,7 @@ func summary(e *catalog.Entry) *adminpb.StoreInfo {
 	info := &adminpb.StoreInfo{
 		Name: e.Name, Id: e.ID, Location: e.Location, State: string(e.State), Replacing: e.Replacing.Location != "", Created: e.Created.Unix(),
 		Quota: e.Quota, ClientNames: e.ClientNames, OwnAuthority: e.ClientCA != "", ServerNames: e.ServerNames,
-		Conditions: shownConditions(e.Name, Conditions(e)),
+		Conditions: health.StoreMessages(Health{}.conditionsOf(e)),
 	}
 	if e.State == catalog.Deleted {
 		info.KeptUntil = keptUntil(e.DeletedAt)
@@ -107,11 +110,8 @@ func (s *Service) describe(e *catalog.Entry) *adminpb.StoreInfo {
 
 func use(stats map[string]Stats, name string) *adminpb.StoreUse {
 	st, ok := stats[name]
-	if !ok || st.Idle {
+	if !ok {
 		return nil
-	}
-	if st.BackupFailing && st.LastError == "" {
-		st.LastError = "the store's backup fails: see the host's log"
 	}
 	return &adminpb.StoreUse{
 		Loaded: st.Loaded, Connections: int64(st.Connections), Revision: st.Revision, Keys: st.Keys, Bytes: st.Bytes, Quota: st.Quota,
@@ -151,7 +151,8 @@ func ParseCertificates(text string) (list []*x509.Certificate) {
 
 // Health is what a host knows about itself.
 type Health struct {
-	Conditions []condition.Condition
+	// Conditions has the list of each store that has any. The name "" stands for the host itself.
+	Conditions map[string][]condition.Condition
 	// FreeDisk is in bytes. It is nil if it is unknown, as on Postgres.
 	FreeDisk *int64
 	// BackupAges and BackedUp are those of adminpb.HostInfo.
@@ -174,53 +175,34 @@ func ServerFiles(store string) []string {
 	return []string{"--server-cert-file=new-" + store + ".crt", "--server-key-file=new-" + store + ".key"}
 }
 
-// conditionsOf returns the conditions of an entry and of this host, each name once. The entry may be newer than the host's.
-func conditionsOf(e *catalog.Entry, here Stats) []condition.Condition {
+// conditionsOf returns the conditions of a store, each name once, and without harmful ways. The entry may be newer than the host's.
+func (h Health) conditionsOf(e *catalog.Entry) []condition.Condition {
 	list := Conditions(e)
-	for _, c := range here.Conditions {
+	for i := range list {
+		list[i].Store = e.Name
+	}
+	for _, c := range h.Conditions[e.Name] {
 		if i := slices.IndexFunc(list, func(o condition.Condition) bool { return o.Name == c.Name }); i >= 0 {
 			list[i].Since = c.Since
 		} else {
 			list = append(list, c)
 		}
 	}
-	return list
+	withHost := slices.Concat(list, h.Conditions[""])
+	health.DropHarmful(withHost)
+	return withHost[:len(list)]
 }
 
 // setConditions keeps advice apart, because scripts take each condition for a fault.
 func setConditions(info *adminpb.StoreInfo, all []condition.Condition) {
 	info.Conditions = nil
-	for _, m := range shownConditions(info.Name, all) {
+	for _, m := range health.StoreMessages(all) {
 		if m.Severity == string(condition.Advice) {
 			info.Advice = append(info.Advice, m)
 		} else {
 			info.Conditions = append(info.Conditions, m)
 		}
 	}
-}
-
-func shownConditions(store string, all []condition.Condition) (list []*adminpb.StoreCondition) {
-	for _, c := range all {
-		action, command := c.Released()
-		list = append(list, &adminpb.StoreCondition{
-			Store: valid(store), Name: string(c.Name), Severity: string(c.Name.Kind().Severity), Since: max(c.Since.Unix(), 0),
-			Text: valid(c.Text), Remedy: valid(c.Plan.String()), Action: valid(action), Command: validAll(command), Plan: c.Plan.Encode(),
-		})
-	}
-	return list
-}
-
-func (s *Service) hostInfo(all *catalog.Listing, stats map[string]Stats) *adminpb.HostInfo {
-	health := s.host.Health()
-	info := &adminpb.HostInfo{
-		Conditions: shownConditions("", health.Conditions), FreeDiskBytes: health.FreeDisk, BackupAgeSeconds: health.BackupAges, BackedUp: health.BackedUp,
-	}
-	for _, name := range slices.Sorted(maps.Keys(stats)) {
-		if e := all.Stores[name]; e == nil || tombstone(e) {
-			info.Conditions = append(info.Conditions, shownConditions(name, stats[name].Conditions)...)
-		}
-	}
-	return info
 }
 
 // scrapeTime bounds the wait for the catalog during a scrape.
@@ -281,33 +263,24 @@ func (collector) Describe(ch chan<- *prometheus.Desc) {
 
 func (c collector) Collect(ch chan<- prometheus.Metric) {
 	var loaded float64
-	here := c.service.host.Stats()
-	entries := map[string]*catalog.Entry{}
-	for name := range here {
-		entries[name] = new(catalog.Entry) // only the backup may know the store
-	}
-	maps.Copy(entries, c.service.host.Listing().Stores)
-	for name, e := range entries {
-		for _, held := range conditionsOf(e, here[name]) {
+	here, conditions := c.service.host.Stats(), c.service.host.Health().Conditions
+	for name, list := range conditions {
+		for _, held := range list {
 			ch <- prometheus.MustNewConstMetric(conditionDesc, prometheus.GaugeValue, 1, string(held.Name), name)
+			if held.Name == condition.BackupBehind && !here[name].Loaded {
+				ch <- prometheus.MustNewConstMetric(backupDesc, prometheus.GaugeValue, 1, name)
+			}
 		}
-	}
-	ofHost := c.service.host.Health().Conditions
-	for _, held := range ofHost {
-		ch <- prometheus.MustNewConstMetric(conditionDesc, prometheus.GaugeValue, 1, string(held.Name), "")
 	}
 	for name, stats := range here {
 		if !stats.Loaded {
-			if !stats.Idle {
-				ch <- prometheus.MustNewConstMetric(upDesc, prometheus.GaugeValue, 0, name)
-			}
-			if stats.BackupFailing {
-				ch <- prometheus.MustNewConstMetric(backupDesc, prometheus.GaugeValue, 1, name)
-			}
+			ch <- prometheus.MustNewConstMetric(upDesc, prometheus.GaugeValue, 0, name)
 			continue
 		}
+		behind := func(c condition.Condition) bool { return c.Name == condition.BackupBehind }
+		stats.BackupFailing = stats.BackupFailing || slices.ContainsFunc(conditions[name], behind)
 		loaded++
-		for promise, e := range stats.Promises.Despite(slices.Concat(stats.Conditions, ofHost)) {
+		for promise, e := range stats.Promises.Despite(slices.Concat(conditions[name], conditions[""])) {
 			ch <- prometheus.MustNewConstMetric(promiseDesc, prometheus.GaugeValue, 1, string(promise), string(cmp.Or(e.State, condition.NotShown)), name)
 		}
 		ch <- prometheus.MustNewConstMetric(upDesc, prometheus.GaugeValue, 1, name)

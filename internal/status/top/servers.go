@@ -24,7 +24,6 @@ import (
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/health"
-	"github.com/keelson-io/keelson/server/remedy"
 )
 
 // Conn is a connection to one server.
@@ -331,11 +330,7 @@ func (c etcdConn) overview(ctx context.Context, o *usagepb.OverviewResponse) err
 		if a := new(pb.AlarmMember); prototext.Unmarshal([]byte(text), a) == nil {
 			o.Alarms = append(o.Alarms, &usagepb.RaisedAlarm{MemberId: a.MemberID, Type: a.Alarm.String()})
 		} else if text != rpctypes.ErrNoLeader.Error() {
-			failure := condition.Condition{
-				Name: condition.StorageFailing, Text: "the server reports: " + text,
-				Plan: remedy.Do(remedy.RepairDisk("the server's data").On(o.Responder.Name).Noting("The server's log has the details")),
-			}
-			o.Conditions = append(o.Conditions, health.Messages([]condition.Condition{failure})...)
+			o.Conditions = append(o.Conditions, condition.Condition{Name: condition.StorageFailing, Text: "the server reports: " + text}.Message())
 		}
 	}
 	return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/internal/base/wait"
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/health"
 	"github.com/keelson-io/keelson/server/remedy"
 )
 
@@ -44,7 +45,7 @@ type StoresReport struct {
 	Stores []StoreRow     `json:"stores"`
 	Failed []StoreFailure `json:"failed"`
 	// Conditions are those of the host and of all its stores, the most urgent first.
-	Conditions []HostCondition `json:"conditions"`
+	Conditions []condition.Condition `json:"conditions"`
 }
 
 // StoreRow is a loaded store. The rates are for one second.
@@ -93,7 +94,7 @@ func (s *Stores) sample(ctx context.Context) (*StoresReport, error) {
 		return float64(after-before) / now.Sub(s.sampled).Seconds()
 	}
 	r := &StoresReport{Machine: s.Machine, Total: len(list.Stores), Stores: []StoreRow{}, Failed: []StoreFailure{}}
-	r.Conditions = HostConditions(list, s.Flags)
+	r.Conditions = health.OfHost(list, s.Flags)
 	for _, store := range list.Stores {
 		switch u, last := store.Use, s.last[store.Location]; {
 		case u.GetLoaded():
@@ -133,25 +134,30 @@ func (o storeOrder) sorted(rows []StoreRow) []StoreRow {
 	return rows
 }
 
-// head returns the totals, and a line for each problem.
-func (r *StoresReport) head() []line {
+// head returns the totals, and a line for each condition. It leaves the remedies to keelson status, as the report of one store does.
+func (s *Stores) head(r *StoresReport) []line {
 	var sum StoreRow
-	problems := r.conditionLines()
-	for _, f := range r.Failed {
-		if !r.explains(f.Name) {
-			problems = append(problems, line{fmt.Sprintf("%s has failed: %s", f.Name, f.Error), roleProblem})
+	for _, row := range r.Stores {
+		sum.Bytes += row.Bytes
+		sum.Connections += row.Connections
+		sum.Writes += row.Writes
+	}
+	lines := []line{{text: fmt.Sprintf("%s has loaded %d of %s: %s, %s, %s writes/s", r.Machine, len(r.Stores), human.Count(r.Total, "store"),
+		formatBytes(sum.Bytes), human.Count(sum.Connections, "connection"), formatRate(sum.Writes))}}
+	for _, c := range r.Conditions {
+		if c.Severity() != condition.Advice {
+			lines = append(lines, line{Headline(c), roleProblem})
 		}
 	}
-	for _, s := range r.Stores {
-		sum.Bytes, sum.Connections, sum.Writes = sum.Bytes+s.Bytes, sum.Connections+s.Connections, sum.Writes+s.Writes
-		for _, alarm := range s.Alarms {
-			if !r.explains(s.Name) {
-				problems = append(problems, line{fmt.Sprintf("%s has the alarm %s.", s.Name, alarm), roleProblem})
-			}
-		}
+	if len(lines) > 1 {
+		lines = append(lines, line{text: remedy.Words(append([]string{"keelson", "status"}, s.Flags...)).String()})
 	}
-	return append([]line{{text: fmt.Sprintf("%s has loaded %d of %s: %s, %s, %s writes/s", r.Machine, len(r.Stores), human.Count(r.Total, "store"),
-		formatBytes(sum.Bytes), human.Count(sum.Connections, "connection"), formatRate(sum.Writes))}}, problems...)
+	return lines
+}
+
+// Headline returns a condition of a host on one line that is safe to print.
+func Headline(c condition.Condition) string {
+	return oneLine(fmt.Sprintf("%s has %s: %s.", cmp.Or(c.Store, "The host"), c.Name, c.Text))
 }
 
 // table returns an empty line, a heading, and the first rows in one order.
@@ -171,7 +177,7 @@ func (r *StoresReport) table(order storeOrder, limit int) []line {
 
 // WriteTable prints a report as text: one list if it has room for all loaded stores, otherwise one for each order.
 func (s *Stores) WriteTable(w io.Writer, r *StoresReport) error {
-	lines, limit := r.head(), cmp.Or(s.Limit, 10)
+	lines, limit := s.head(r), cmp.Or(s.Limit, 10)
 	for i, order := range storeOrders {
 		if len(r.Stores) > limit || len(r.Stores) > 0 && i == 0 {
 			lines = append(lines, r.table(order, limit)...)
@@ -183,86 +189,6 @@ func (s *Stores) WriteTable(w io.Writer, r *StoresReport) error {
 	}
 	_, err := io.WriteString(w, text.String())
 	return err
-}
-
-// HostCondition is a condition of a host, or of one of its stores. Scripts read its JSON.
-type HostCondition struct {
-	// Store is "" for the host itself.
-	Store    string             `json:"store,omitempty"`
-	Name     condition.Name     `json:"name"`
-	Severity condition.Severity `json:"severity"`
-	Since    time.Time          `json:"since,omitzero"`
-	Text     string             `json:"text"`
-	Remedy   string             `json:"remedy"`
-	// Command is a line for a shell.
-	Command string `json:"command,omitempty"`
-	// Plan is the remedy as data. Its commands have the flags that lead to the host.
-	Plan remedy.Plan `json:"plan"`
-}
-
-// HostConditions returns all conditions in a host's answer, the most urgent first. The flags lead a command to that host.
-func HostConditions(list *adminpb.StoreListResponse, flags []string) []HostCondition {
-	all := []HostCondition{}
-	for _, m := range list.Host.GetConditions() {
-		all = append(all, NewHostCondition(m.Store, m, flags))
-	}
-	for _, s := range list.Stores {
-		for _, m := range slices.Concat(s.Conditions, s.Advice) {
-			all = append(all, NewHostCondition(s.Name, m, flags))
-		}
-	}
-	slices.SortStableFunc(all, func(a, b HostCondition) int {
-		return slices.Index(condition.Severities, a.Severity) - slices.Index(condition.Severities, b.Severity)
-	})
-	return all
-}
-
-// NewHostCondition converts a message.
-func NewHostCondition(store string, m *adminpb.StoreCondition, flags []string) HostCondition {
-	c := HostCondition{Store: store, Name: condition.Name(m.Name), Severity: condition.Severity(m.Severity), Text: m.Text}
-	if m.Since > 0 {
-		c.Since = time.Unix(m.Since, 0).UTC()
-	}
-	c.Plan = remedy.Decode(m.Plan, cmp.Or(m.Action, m.Remedy), m.Command).Connected(flags)
-	if len(m.Command) > 0 {
-		c.Command = remedy.Words(slices.Concat(m.Command, flags)).String()
-	}
-	c.Remedy, _ = c.Plan.Released("") // the text has the other commands, which need the flags too
-	return c
-}
-
-// Lines returns the condition without its store, for a terminal. The first line says what is wrong, and the others have the plan.
-func (c HostCondition) Lines() []string {
-	state := string(c.Severity)
-	if !c.Since.IsZero() && c.Severity != condition.Advice {
-		state += " since " + c.Since.Format(time.RFC3339)
-	}
-	return append([]string{oneLine(fmt.Sprintf("%s: %s. (%s)", c.Name, c.Text, state))}, c.Plan.Screen("", nil)...)
-}
-
-// String returns the lines, with the name of the store.
-func (c HostCondition) String() string {
-	return cmp.Or(human.Escape(c.Store), "The host") + " has " + strings.Join(c.Lines(), "\n  ")
-}
-
-// conditionLines leaves advice to keelson status.
-func (r *StoresReport) conditionLines() (lines []line) {
-	for _, c := range r.Conditions {
-		if c.Severity == condition.Advice {
-			continue
-		}
-		for text := range strings.SplitSeq(c.String(), "\n") {
-			lines = append(lines, line{text, roleProblem})
-		}
-	}
-	return lines
-}
-
-// explains reports whether a store has a critical condition.
-func (r *StoresReport) explains(store Name) bool {
-	return slices.ContainsFunc(r.Conditions, func(c HostCondition) bool {
-		return c.Store == string(store) && c.Severity == condition.Critical && !c.Since.IsZero()
-	})
 }
 
 // storesView is the state of the live view of a host.
@@ -281,7 +207,7 @@ func (s *Stores) Run(ctx context.Context, first *StoresReport, interval time.Dur
 	v := storesView{report: first}
 	return screenLoop{
 		screen: screen, noColor: true,
-		lines: func(size Window) []line { return v.lines(size.Height, s.Limit) },
+		lines: func(size Window) []line { return v.lines(s, size.Height) },
 		fetch: func(ctx context.Context, send func(func())) {
 			for wait.Sleep(ctx, interval) {
 				r, err := s.Collect(ctx)
@@ -299,8 +225,8 @@ func (s *Stores) Run(ctx context.Context, first *StoresReport, interval time.Dur
 	}.run(ctx)
 }
 
-func (v storesView) lines(height, limit int) []line {
-	lines := v.report.head()
+func (v storesView) lines(s *Stores, height int) []line {
+	lines := s.head(v.report)
 	if room := max(2, height/3); len(lines) > room+1 {
 		lines = append(lines[:room:room], line{fmt.Sprintf("%d more lines of problems: see --once", len(lines)-room), roleProblem})
 	}
@@ -308,5 +234,5 @@ func (v storesView) lines(height, limit int) []line {
 		lines = append(lines, line{"These figures are stale: " + Name(reason.PlainText(v.err.Error())).String(), roleProblem})
 	}
 	lines = append(lines, line{text: "1 size   2 writes   3 connections   q quit"})
-	return append(lines, v.report.table(storeOrders[v.order], cmp.Or(limit, height))...)
+	return append(lines, v.report.table(storeOrders[v.order], cmp.Or(s.Limit, height))...)
 }

@@ -20,7 +20,9 @@ type busyHost struct {
 
 func (h *busyHost) List(context.Context, *adminpb.StoreListRequest, ...grpc.CallOption) (*adminpb.StoreListResponse, error) {
 	h.calls++
-	resp := new(adminpb.StoreListResponse)
+	resp := &adminpb.StoreListResponse{Host: &adminpb.HostInfo{Conditions: []*adminpb.StoreCondition{
+		{Name: "no_backup"}, {Name: "disk_low", Text: "little is free"}, {Store: "broken", Name: "store_failed", Text: "bad \x1b[2J"},
+	}}}
 	for name, use := range map[string]*adminpb.StoreUse{
 		"large":  {Loaded: true, Bytes: 9000, Quota: 10000, Writes: 500, Alarms: []string{"NOSPACE"}},
 		"busy":   {Loaded: true, Bytes: 20, Writes: 1000 + 40*h.calls},
@@ -41,8 +43,9 @@ func TestStores(t *testing.T) {
 			t.Fatal(err)
 		}
 		const want = `m has loaded 3 of 5 stores: 9.0 kB, 60 connections, 43 writes/s
-broken has failed: "bad \x1b[2J"
-large has the alarm NOSPACE.
+broken has store_failed: bad \u001b[2J.
+The host has disk_low: little is free.
+keelson status
 
     SIZE  FULL      KEYS  WRITES/S  REQUESTS/S  CONNS  STORE, by size
   9.0 kB  90 %         0         0           0      0  large
