@@ -127,8 +127,9 @@ func (m *mishap) awaitConditions(want ...string) {
 func (m *mishap) wantShown(command string, texts ...string) {
 	m.t.Helper()
 	out := m.run(command)
+	unwrapped := strings.Join(strings.Fields(out), " ")
 	for _, text := range texts {
-		if !strings.Contains(out, text) {
+		if !strings.Contains(unwrapped, text) {
 			m.t.Errorf("store %s lacks %q:\n%s", command, text, out)
 		}
 	}
@@ -187,7 +188,7 @@ func TestCatalogGoesBack(t *testing.T) {
 		}
 		goBack()
 		lost := map[string]string{
-			"red": `set --client-name from ["red"] to ["successor"]`, "paused": ": suspend", "deleted": ": delete.", "purged": "delete --purge",
+			"red": `set --client-name from ["red"] to ["successor"]`, "paused": ": suspend", "deleted": ": delete (", "purged": "delete --purge",
 			"limited": "set --quota from 0", "trusting": "CN=other", "late": ": create",
 		}
 		var held []string
@@ -198,7 +199,7 @@ func TestCatalogGoesBack(t *testing.T) {
 			m.awaitConditions(held...)
 			for name, text := range lost {
 				m.wantRefused(name)
-				m.wantShown("show "+name, wentBack, text, "keelson store accept "+name)
+				m.wantShown("show "+name, wentBack, text, "#if-the-catalog-or-a-store-goes-back")
 			}
 			m.mustPut(1, "calm")
 			m.mustPut(1, "reverted")
