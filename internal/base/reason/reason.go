@@ -20,8 +20,6 @@ const (
 	LogInAgain Reason = "LOG_IN_AGAIN"
 	// StillFull says that a defragmentation has worked, but has not freed enough.
 	StillFull Reason = "STILL_FULL"
-	// NoSoundCopy says that the current value of a key is damaged, and that the server knows of no other copy.
-	NoSoundCopy Reason = "NO_SOUND_COPY"
 	// RaftLogCut says that a Raft log has lost writes. Unlike on Postgres, the store goes on serving.
 	RaftLogCut Reason = "RAFT_LOG_CUT"
 	// OnlyCopy says that a store's files are gone, so only the running server still has the data.

@@ -10,7 +10,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/keelson-io/keelson/drivers/damage"
-	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 )
@@ -101,7 +100,7 @@ func (h *Healer) advise(c *condition.Condition, e damage.Entry) {
 		c.Plan = h.fromBackup(e)
 	default:
 		c.Text += "; the server has found no intact copy"
-		c.Plan, c.Reason = h.abandon(e)
+		c.Plan = h.abandon(e)
 	}
 }
 
@@ -125,17 +124,17 @@ func (h *Healer) compact(clause string, e damage.Entry) remedy.Plan {
 }
 
 // abandon says how to do without a value.
-func (h *Healer) abandon(e damage.Entry) (remedy.Plan, reason.Reason) {
+func (h *Healer) abandon(e damage.Entry) remedy.Plan {
 	heal := remedy.If("you have a backup or a snapshot of your own", remedy.Call("repair the value from it", "keelson", "backup", "heal", "--from=BACKUP"))
 	if e.Harm == damage.Old {
-		return h.compact("you have no backup with that value", e).Or(heal), ""
+		return h.compact("you have no backup with that value", e).Or(heal)
 	}
 	// The first way has no command to paste, because a repair or a backup that the server does not know may still save the value.
 	rewrite := remedy.Tell("the key's owner to write it again")
 	compacted := remedy.Wait("a compaction has discarded the damaged version")
 	return remedy.If("you have no backup, and the value can be made anew", rewrite, compacted).Losing("the damaged value").
 		Or(heal).
-		OrIf("nothing else helps", remedy.Call("delete the key", "keelson", "del", keyWord(e.Key)), compacted).Losing("the key and its value for good"), reason.NoSoundCopy
+		OrIf("nothing else helps", remedy.Call("delete the key", "keelson", "del", keyWord(e.Key)), compacted).Losing("the key and its value for good")
 }
 
 // keyWord returns a key as a word of a command, or KEY if a shell or the command would misread it.

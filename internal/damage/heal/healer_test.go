@@ -17,7 +17,6 @@ import (
 
 	"github.com/keelson-io/keelson/drivers/datadir"
 	"github.com/keelson-io/keelson/drivers/memory"
-	"github.com/keelson-io/keelson/internal/base/reason"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/sqllog"
@@ -118,7 +117,7 @@ func TestNoSoundCopy(t *testing.T) {
 		h.Check(t.Context())
 		c := h.Conditions.All()[0]
 		_, command := c.Released()
-		if c.Reason != reason.NoSoundCopy || command != nil || !strings.Contains(c.FullRemedy(), "keelson backup heal --from") {
+		if !strings.Contains(c.Text, "no intact copy") || command != nil || !strings.Contains(c.FullRemedy(), "keelson backup heal --from") {
 			t.Errorf("got %#v", c)
 		}
 	})
