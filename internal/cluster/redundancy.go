@@ -198,8 +198,12 @@ func (m *manager) explain(a *store.Absence, away selfmanage.Peers) {
 	if asked := slices.DeleteFunc(slices.Clone(answers), func(a selfmanage.Answer) bool { return a.State == nil && a.Err == nil }); len(asked) > 0 {
 		a.Missing += ": " + asked.String()
 	}
+	gather := m.toGather(answers)
+	if gather.Outvoting {
+		a.Missing += fmt.Sprintf(". Older data on %s could undo a restore or a recovery", remedy.List(gather.Servers.Names()))
+	}
 	if leader, _, _, _ := m.log.Leader(); leader != 0 {
-		a.OfMembers = m.planForMissing(answers)
+		a.OfMembers = m.flags.Site().Gather(gather).Or(m.planWithout(answers))
 	}
 }
 
@@ -263,26 +267,30 @@ func removeMember(id uint64) remedy.Step {
 	return remedy.Call("remove the member", "keelson", "member", "remove", fmt.Sprintf("%x", id), "--id")
 }
 
-// planForMissing returns the plan of a member with a leader, for the members that are away and the wanted peers that are no members.
-func (m *manager) planForMissing(missing selfmanage.Survey) remedy.Plan {
-	ix, site := m.store.Index(), m.flags.Site()
+// toGather tells from this member's own disk whether the missing servers may have the data of an earlier history.
+func (m *manager) toGather(missing selfmanage.Survey) selfmanage.Missing {
+	ix := m.store.Index()
 	outside := slices.DeleteFunc(slices.Clone(missing), func(a selfmanage.Answer) bool { return hasMember(ix, a.Name) })
 	wereMembers := slices.ContainsFunc(ix.RemovedMembers(), func(x *mvcc.Member) bool { return outside.Peers().Rank(x.Name) >= 0 })
 	restored := ix.Lineage().Point().Restored != 0 && !wereMembers
 	hadEarlierHistory := restored || wereMembers || m.Self().Origin != 0
-	gather := selfmanage.Missing{Servers: missing}
 	if hadEarlierHistory && len(outside) > 0 && (len(outside) >= len(ix.Members()) || m.role() == founding) {
-		gather = selfmanage.Missing{Servers: outside, Restored: restored, Outvoting: true}
+		return selfmanage.Missing{Servers: outside, Restored: restored, Outvoting: true}
 	}
-	plan := site.Gather(gather)
+	return selfmanage.Missing{Servers: missing}
+}
+
+// planWithout returns the ways of a member with a leader that do without the missing servers.
+func (m *manager) planWithout(missing selfmanage.Survey) (plan remedy.Plan) {
+	ix, site := m.store.Index(), m.flags.Site()
 	switch {
 	case m.flags.MachineList != nil:
 		for _, name := range missing.Silent().Names() {
 			plan = plan.OrIf(name+" is lost for good", site.Evict(name))
 		}
-	case len(outside.Silent()) == len(missing) && !site.InKubernetes:
+	case !site.InKubernetes && !slices.ContainsFunc(missing, func(a selfmanage.Answer) bool { return hasMember(ix, a.Name) }):
 		resize := remedy.Call("change the wanted size", "keelson", "member", "resize", fmt.Sprint(len(ix.Members())))
-		plan = plan.OrIf("the cluster is to stay as small as it is", resize)
+		plan = remedy.If("the cluster is to stay as small as it is", resize)
 	}
 	return plan
 }

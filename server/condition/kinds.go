@@ -256,7 +256,7 @@ var Kinds = []Kind{
 	{
 		Name: MemberAway, Severity: Warning, Breaks: []Promise{Failover},
 		Meaning: "A member is down or unreachable, or the cluster has fewer members than it should have",
-		FindOut: "whether that machine runs, and what keelson status --local says there. After a restore or a recovery, do not start it on its old data",
+		FindOut: "whether that machine runs, and what keelson status --local says there",
 		Page:    "docs/every-day/members.md#if-a-member-is-missing",
 	},
 	{

@@ -70,7 +70,7 @@ func (s Survey) Outage(o Observer) Outage {
 		return Outage{Why: fmt.Sprintf("%s finds no quorum: %v", o.Name, misplaced)} // those servers report wrong_volume
 	}
 	q := lostQuorum{Observer: o, survey: s, newest: newest, silent: silent, absent: slices.Concat(lost, silent)}
-	return q.outage(fmt.Sprintf("%s finds no quorum, only %d of the %d voters with their data: %v", o.Name, len(running), voters, q.absent))
+	return q.outage(fmt.Sprintf("%s finds no quorum (%d of %d voters): %v", o.Name, len(running), voters, q.absent))
 }
 
 // lostQuorum describes a cluster in which too few voters respond with their data.
