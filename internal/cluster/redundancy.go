@@ -150,6 +150,7 @@ func (c *Cluster) Absence() store.Absence {
 		a.Missing = "the server has no connection to " + remedy.List(away.Names())
 	}
 	switch leader, _, _, _ := c.log.Leader(); {
+	case !c.forceDone(): // the log still lists the members that this one is leaving behind
 	case c.manager != nil:
 		c.manager.explain(&a, away)
 	case len(away) == 0:
@@ -271,9 +272,9 @@ func removeMember(id uint64) remedy.Step {
 func (m *manager) toGather(missing selfmanage.Survey) selfmanage.Missing {
 	ix := m.store.Index()
 	outside := slices.DeleteFunc(slices.Clone(missing), func(a selfmanage.Answer) bool { return hasMember(ix, a.Name) })
-	wereMembers := slices.ContainsFunc(ix.RemovedMembers(), func(x *mvcc.Member) bool { return outside.Peers().Rank(x.Name) >= 0 })
-	restored := ix.Lineage().Point().Restored != 0 && !wereMembers
-	hadEarlierHistory := restored || wereMembers || m.Self().Origin != 0
+	recovered := len(m.forks(ix)) > 0
+	restored := ix.Lineage().Point().Restored != 0 && !recovered
+	hadEarlierHistory := restored || recovered || m.Self().Origin != 0
 	if hadEarlierHistory && len(outside) > 0 && (len(outside) >= len(ix.Members()) || m.role() == founding) {
 		return selfmanage.Missing{Servers: outside, Restored: restored, Outvoting: true}
 	}
