@@ -264,7 +264,9 @@ type access struct {
 // missingError is the path of a directory that must exist.
 type missingError string
 
-func (e missingError) Error() string { return "the directory " + string(e) + " is missing" }
+func (e missingError) Error() string {
+	return "the directory " + string(e) + " is missing, or its disk or share is not mounted"
+}
 
 func (missingError) Unwrap() error { return ErrNoDirectory }
 

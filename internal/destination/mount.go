@@ -40,6 +40,17 @@ type mountGuard struct {
 // RememberMountIn names a file on the server's own disk, by which d knows its mount point after a restart. Call it before the first use of d.
 func (d *Directory) RememberMountIn(note string) { d.mount.note = note }
 
+// MountCheck returns Directory.CheckMount for a server's directory. The result accepts any bucket. The note is that of RememberMountIn,
+// and may be "". storeDirs are those of OpenTarget.
+func (d Destination) MountCheck(note string, storeDirs ...string) func() error {
+	if d.Dir() == "" {
+		return func() error { return nil }
+	}
+	dir := NewWriteDir(d.path).Beside(storeDirs...)
+	dir.RememberMountIn(note)
+	return dir.CheckMount
+}
+
 // CheckMount returns a *NotMountedError if the directory belongs on a disk or share that is not mounted. It may hang if a share does.
 func (d *Directory) CheckMount() error {
 	if disk.At(d.path) != nil || disk.At(d.mount.note) != nil { // the kernel knows nothing of a simulated disk

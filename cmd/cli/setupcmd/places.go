@@ -99,7 +99,7 @@ func (s *setup) checkDir(ctx context.Context, p place) error {
 	if disk.PathWithin(path, s.place.DataDir) || disk.PathWithin(path, s.place.PKIDir) {
 		return errors.New("it is inside one of the server's own directories. " + elsewhere)
 	}
-	if err := destination.NewWriteDir(path).Beside(s.place.DataDir).CheckMount(); err != nil {
+	if err := p.at.MountCheck("", s.place.DataDir)(); err != nil {
 		return err
 	}
 	var probe func(dir string) error
@@ -125,7 +125,8 @@ func (s *setup) checkDir(ctx context.Context, p place) error {
 
 // warnOfBackupDisk says now what keelson status would say about the disk of the backup.
 func (s *setup) warnOfBackupDisk() {
-	d := audit.Disk{Dir: s.backupPlace().at.Dir(), CheckMount: func() error { return nil }}
+	at := s.backupPlace().at
+	d := audit.Disk{Dir: at.Dir(), CheckMount: at.MountCheck("", s.place.DataDir)}
 	if s.opts.Datastore == "" {
 		d.DataDirs = []string{s.place.DataDir}
 	}

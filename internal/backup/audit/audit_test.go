@@ -511,7 +511,7 @@ func TestLagCoversWritesThatWait(t *testing.T) {
 // The last upload lacks the relaxed writes before it. So the backup is older than that upload.
 func TestLagOfRelaxedWritesDuringAnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := newSite(t, 1, continuous, "--sync=relaxed", "--sync-interval=2m", "--sync-relaxed-prefixes=k")
+		s := newSite(t, 1, continuous, "--peers=", "--sync=relaxed", "--sync-interval=2m", "--sync-relaxed-prefixes=k")
 		s.want("kept")
 		s.write(1, 10*time.Minute)
 		s.bucket.readOnly.Store(true)

@@ -82,15 +82,8 @@ func rememberMount(target destination.Target, flags *config.Options) {
 	}
 }
 
-// mountCheck returns destination.Directory.CheckMount for the flags. The result accepts any bucket.
 func mountCheck(flags *config.Options) func() error {
-	path := flags.BackupDestination().Dir()
-	if path == "" {
-		return func() error { return nil }
-	}
-	dir := destination.NewWriteDir(path).Beside(dataDirs(flags)...)
-	rememberMount(dir, flags)
-	return dir.CheckMount
+	return flags.BackupDestination().MountCheck(flags.MountNote(datadir.BackupMount), dataDirs(flags)...)
 }
 
 // dataDirs returns the directories with the server's live data. A backup on their disk must leave room for them.
