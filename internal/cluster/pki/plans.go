@@ -60,13 +60,13 @@ func recoverFiles(dir string, err error) remedy.Plan {
 	if damaged, ok := errors.AsType[*damagedKey](err); ok {
 		return remedy.Do(remedy.PutBack(damaged.path))
 	}
-	switch failed, ok := errors.AsType[*fs.PathError](err); {
-	case !ok || !errors.Is(err, fs.ErrNotExist):
-		return nil
-	case exists(dir):
+	if err != nil && !exists(dir) {
+		return remedy.Do(remedy.PutBack(dir))
+	}
+	if failed, ok := errors.AsType[*fs.PathError](err); ok && errors.Is(err, fs.ErrNotExist) {
 		return remedy.Do(remedy.PutBack(failed.Path))
 	}
-	return remedy.Do(remedy.PutBack(dir))
+	return nil
 }
 
 // makeWritable returns the plan for an error of a write to the directory, or nil.
