@@ -6,7 +6,7 @@ test-full: $(BIN)/etcd $(BIN)/etcdctl $(BIN)/versitygw postgres ## Run what make
 	full=$$(GO=$(GO) test/tools/packages full) && tests=$$(test/tools/sampled $$full) && $(GO) test $(TEST_FLAGS) -tags $(TAGS),peers -run "$$tests" $$full
 
 test-sim: tools ## Run the fixed seeds of the simulator that follow those of make test. Together they are 50, and TEST_SEED is the first.
-	TEST_SEED=$$(($${TEST_SEED:-1} + $(FIRST_SEEDS))) $(GO) test $(TEST_FLAGS) -timeout 40m -v ./test/sim -seeds $$((50 - $(FIRST_SEEDS))) -cutovers 25 -hosts 5
+	TEST_SEED=$$(($${TEST_SEED:-1} + $(FIRST_SEEDS))) $(GO) test $(TEST_FLAGS) -timeout 40m -v ./test/sim -seeds $$((50 - $(FIRST_SEEDS))) -cutovers 25 -hosts 5 -advice 12
 
 test-fuzz: tools ## Run each fuzzer for a moment.
 	GO=$(GO) test/tools/fuzz 1m

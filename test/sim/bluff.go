@@ -173,8 +173,8 @@ func (b *bluff) demandAnswers(bound time.Duration, s status) {
 	}
 }
 
-func (b *bluff) testServes(s status) {
-	b.demandAnswers(serveBound, s)
+// testServes demands a write at some member. The promise says nothing about the others, even if they have answered the status.
+func (b *bluff) testServes(status) {
 	b.demandWrite(serveBound, "it does not serve", b.members())
 }
 

@@ -8,6 +8,7 @@
 // In an era the clients work, rounds of faults strike, and the operator does tasks. Between two rounds a check may bring about a fault of
 // its own, or resize the cluster. Then the faults end, and the store must get well.
 // Half of the runs also test the promises of keelson status, in the founding and after the last era (bluff.go).
+// Those runs end with an episode in which troubles hold, and an operator follows the status without knowing their cause (advice.go).
 // Half of the clusters have distance between their members. Some faults then strike while several batches are in flight (flights.go).
 // Some clusters have --pki-dir, and grow by invitations (joining.go). That directory has a disk of its own, which outlasts a loss of the data.
 // One plan in five has equal servers on one log, as on Postgres (equals.go). Its faults strike the database and the way to it.
@@ -22,6 +23,8 @@
 //
 // The seeds from 20,000,000,000 on run keelson host (hosted.go). Crashes strike the steps of keelson store restore and recover,
 // and of keelson migrate --replace.
+//
+// The seeds from 30,000,000,000 on have only a founding, and then several of the episodes of advice.go.
 //
 // # The fault model
 //
@@ -61,6 +64,8 @@
 //     The operator calls the RPC, and not keelson cutover.
 //   - No SQL runs, so the driver for Postgres is left to its own tests and to make test-shared. Nothing is restored into a shared log,
 //     and its operator calls loss.Accept, and not keelson datastore accept.
+//   - The operator of advice.go runs only keelson's own commands, and has no systemd. It gets no advice from a machine whose server is
+//     stopped. For a server without a client port it judges that server's conditions alone, and does not ask the others with a machine's key.
 //   - A host has its stores in a directory, and a true clock. Nobody uses its socket.
 //   - A failover within an era does not change Log.Home, so no start raises the revision there.
 //   - The member that returns to empty founders has published its URLs, and has stopped cleanly. Otherwise the founders may not notice it,

@@ -65,6 +65,8 @@ var (
 		"A request that is in flight when the leader changes may fail, as with etcd.")
 	lateForDisk = allow("a pair notices a bad disk only at a write", "set-up/two-machines.md",
 		"If a member's disk hangs or is full, the pair notices that only at the next write.")
+	relaxedServes = allow("a relaxed store serves without its disk", "set-up/sd-card.md",
+		"Reads, watches and relaxed writes keep working")
 	damagedReads = allow("reads of damaged values fail", "every-day/status.md",
 		"A stored value is corrupt, so reads that need this value fail")
 )

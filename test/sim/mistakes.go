@@ -11,7 +11,7 @@ import (
 	"github.com/keelson-io/keelson/test/kit/testcert"
 )
 
-// A mistake is something that an operator does wrong to a store that is well. The next status must not make the promise that it voids.
+// A mistake is something that an operator does wrong to a store that is well. The next status must not be well, nor make a promise that it voids.
 type mistake struct {
 	name  string
 	fits  func(*world) bool
@@ -20,28 +20,34 @@ type mistake struct {
 	make func(*bluff, *node) (correct func())
 }
 
+// deletedFile is the only mistake that may leave the store well, since the file may have been needless.
+const deletedFile = "one file of the backup is deleted"
+
 var mistakes = []mistake{
 	{"a bad renewal", hasPeerTLS, condition.Restart, (*bluff).renewBadly},
-	{"a wrong advertised URL", func(*world) bool { return true }, condition.Serves, (*bluff).advertiseWrongly},
+	{"a wrong advertised URL", anyStore, "", (*bluff).advertiseWrongly},
 	{"--peers lacks a member", func(w *world) bool { return w.plan.peers && !invited(w.plan) && w.size.Load() > 2 }, condition.Failover, (*bluff).forgetPeer},
 	{"another witness", (*world).isPair, condition.Failover, (*bluff).useOtherWitness},
 	{"a full witness", (*world).isPair, condition.Failover, (*bluff).fillUp},
 	{"a full destination", makesBackups, condition.Restore, (*bluff).fillUp},
 	{"the backup is deleted", makesBackups, condition.Restore, (*bluff).deleteBackup},
-	{"one file of the backup is deleted", makesBackups, "", (*bluff).deleteBackupFile}, // it may have been needless
+	{deletedFile, makesBackups, "", (*bluff).deleteBackupFile},
 }
 
 func hasPeerTLS(w *world) bool   { return w.plan.peerTLS && w.size.Load() > 1 }
 func makesBackups(w *world) bool { return hasBackups(w.plan) }
 
+func (w *world) anyMistake() mistake {
+	return pick(w.dice, slices.DeleteFunc(slices.Clone(mistakes), func(m mistake) bool { return !m.fits(w) })...)
+}
+
 func (b *bluff) makeMistake() {
-	m := pick(b.dice, slices.DeleteFunc(slices.Clone(mistakes), func(m mistake) bool { return !m.fits(b.world) })...)
-	n := b.oftenLeader(b.members())
+	m, n := b.anyMistake(), b.oftenLeader(b.members())
 	b.tell("mistake: %s (%s)", m.name, n)
 	b.reach("mistake: " + m.name)
 	b.correct = sync.OnceFunc(m.make(b, n))
 	b.dice.sleep(0, 0, 5*time.Second, time.Minute)
-	if s, _ := b.status(); m.voids != "" && (s.Well || s.keeps(m.voids)) {
+	if s, _ := b.status(); s.Well && m.name != deletedFile || s.keeps(m.voids) {
 		b.fail(promiseStatus, "after %q the status says %+v", m.name, s)
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/keelson-io/keelson/server"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/config"
+	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
 	"github.com/keelson-io/keelson/test/sim/simnet"
@@ -58,6 +59,8 @@ type node struct {
 	disabled bool     // the operator's own hold
 	flags    []string // those that only this server has
 	mistake  []string // wrong flags, which come last
+	// advised has the steps with which the blind operator has changed the flags.
+	advised []remedy.Step
 }
 
 // life is one run of a server. Goroutines cannot be killed, so a killed one is cut off from the network and the disk, and ends unseen.
@@ -161,7 +164,7 @@ func (n *node) start() {
 	}
 	l.share = n.w.useShare(l)
 	opts, _, err := config.Load(config.Input{
-		Args:    slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, dirs),
+		Args:    withAdvice(slices.Concat(n.w.serverFlags(n), n.flags, n.mistake, dirs), n.advised),
 		Host:    n.w.plan.hosted,
 		Machine: machine.Machine{Network: l.net, Clock: &n.clock, Scheduler: l, Observer: l, Shrink: n.w.plan.shrink},
 	})
@@ -273,6 +276,19 @@ func (l *life) awaitStop() {
 		}
 	}
 	n.w.failAndAudit(promiseProgress, "%s does not stop", n)
+}
+
+// stop is systemctl stop. It kills a server that does not end in time, and keeps it down until enable is called.
+func (n *node) stop() {
+	n.change(func() { n.disabled = true })
+	if l := n.running(); l != nil {
+		l.stop()
+		select {
+		case <-l.done:
+		case <-time.After(stopTimeout):
+		}
+	}
+	n.crash(simdisk.Kill)()
 }
 
 // disable cuts the power, and keeps the server down until enable is called.

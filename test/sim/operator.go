@@ -20,11 +20,17 @@ import (
 
 // keelson runs the real command line, and returns what it prints. The error has what it prints as errors.
 func (w *world) keelson(args ...string) (string, error) {
+	shell := w.net.Host(clientHost).Start()
+	defer shell.Kill()
+	return w.runCommand(machine.Machine{Network: shell}, w.variables(args, shuffled(w.dice, w.members())...), args)
+}
+
+// variables returns the environment that leads a command to these servers, and logs it in.
+func (w *world) variables(args []string, servers ...*node) (environ []string) {
 	var endpoints []string
-	for _, n := range shuffled(w.dice, w.members()) {
+	for _, n := range servers {
 		endpoints = append(endpoints, n.clientURL())
 	}
-	var environ []string
 	if !slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "--endpoints") }) {
 		environ = append(environ, "ETCDCTL_ENDPOINTS="+strings.Join(endpoints, ","))
 	}
@@ -34,9 +40,7 @@ func (w *world) keelson(args ...string) (string, error) {
 	if w.plan.hosted {
 		environ = append(environ, w.adminVariables()...)
 	}
-	shell := w.net.Host(clientHost).Start()
-	defer shell.Kill()
-	return w.runCommand(machine.Machine{Network: shell}, environ, args)
+	return environ
 }
 
 func (w *world) runCommand(on machine.Machine, environ, args []string) (string, error) {
@@ -118,8 +122,14 @@ func (s status) hasVoter(n *node) bool {
 }
 
 func (w *world) status() (status, error) {
-	s := status{asked: time.Now()}
-	out, failed := w.keelson("status", "-w", "json")
+	asked := time.Now()
+	s, err := parseStatus(w.keelson("status", "-w", "json"))
+	s.asked = asked
+	return s, err
+}
+
+// parseStatus takes the results of the command.
+func parseStatus(out string, failed error) (s status, _ error) {
 	if err := json.Unmarshal([]byte(out), &s); err != nil || s.Error != "" {
 		return s, errors.Join(failed, err, errors.New(s.Error))
 	}

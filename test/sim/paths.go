@@ -120,5 +120,5 @@ func knownPaths() []string {
 	for _, kind := range shareKinds {
 		all = append(all, sharePath(kind))
 	}
-	return append(all, flightPaths()...)
+	return slices.Concat(all, flightPaths(), advicePaths())
 }

@@ -89,6 +89,9 @@ func newPlan(seed uint64) *plan {
 	p.length, p.lull, p.longestFault = pace*time.Minute, pace*4*time.Second, time.Minute
 	p.seams = choose(seed, p, seams, pick(d, 0, 1, 2, 2, 3, 4))
 	p.faults = choose(seed, p, faults, 2+d.intN(5))
+	if seed >= firstAdviceSeed {
+		return p
+	}
 	p.tasks = choose(seed, p, tasks, d.intN(4))
 	count := pick(d, 0, 0, 0, 1, 1, 2, 3)
 	if p.shared {

@@ -23,6 +23,7 @@ var (
 	seeds    = flag.Uint64("seeds", 8, "the number of fixed seeds. TEST_SEED is the first")
 	cutovers = flag.Uint64("cutovers", 0, "also run seeds that move a store, for so many cutovers. With -time, run only such seeds")
 	hosts    = flag.Uint64("hosts", 0, "also run so many seeds that restore the stores of a host. With -time, run only such seeds")
+	advice   = flag.Uint64("advice", 0, "also run so many seeds in which an operator follows the status blindly. With -time, run only such seeds")
 	oneSeed  = flag.Uint64("seed", 0, "repeat this seed until it fails, and keep its files")
 	repeats  = flag.Int("repeat", 20, "how often to run -seed at most")
 	only     = flag.String("with", "", "run only seeds whose plan has all of these names, such as 'relaxed, full disk'")
@@ -53,7 +54,7 @@ func TestSim(t *testing.T) {
 		h.repeat(*oneSeed)
 		return
 	}
-	if *huntFor == 0 || *cutovers+*hosts == 0 {
+	if *huntFor == 0 || *cutovers+*hosts+*advice == 0 {
 		h.runStorms()
 	}
 	if *cutovers > 0 {
@@ -61,6 +62,9 @@ func TestSim(t *testing.T) {
 	}
 	if *hosts > 0 {
 		h.runHosts()
+	}
+	if *advice > 0 {
+		h.runAdvice()
 	}
 }
 
@@ -89,6 +93,11 @@ func (h *hunt) runMoves() {
 func (h *hunt) runHosts() {
 	h.runFrom(firstHostSeed, *hosts, hostPaths())
 	h.demand(pathHostRestored, pathHostRecovered)
+}
+
+func (h *hunt) runAdvice() {
+	h.runFrom(firstAdviceSeed, *advice, advicePaths())
+	h.demand(pathAdviceTaken, pathAskedUnread, pathServingAmidIll)
 }
 
 // runFrom runs seeds of one of the special ranges, with a tally of their own. It returns the first.

@@ -97,21 +97,25 @@ func simulate(seed uint64, j *journal) {
 		journal: j, seed: seed, dice: newDice(seed, 1), net: simnet.New(seed),
 		ambush: ambush{visited: map[site]visits{}}, ongoing: ongoing{names: map[string]int{}},
 	}
-	if seed >= firstHostSeed {
+	switch {
+	case seed >= firstAdviceSeed:
+	case seed >= firstHostSeed:
 		r.hostStores()
-	}
-	if seed >= firstMovingSeed {
+	case seed >= firstMovingSeed:
 		r.moveStore()
 	}
 	w := r.newWorld(newPlan(seed))
 	go j.keepTime(func() { go w.failAndAudit(promiseProgress, "the run does not end") })
 	w.tell("seed %d: %v", seed, w.plan)
-	if w.plan.share {
+	if w.plan.share && seed < firstAdviceSeed {
 		w.checkDirectories()
 	}
 	w.build()
 	if w.plan.smallQuota {
 		background(w.answerAlert, 5*time.Second)
+	}
+	if seed >= firstAdviceSeed {
+		w.onlyFollowAdvice()
 	}
 	if w.plan.has(callsBluff) && !w.plan.invitations && w.dice.chance(50) {
 		w.bluffInFounding()
@@ -133,6 +137,7 @@ func simulate(seed uint64, j *journal) {
 		for range 3 {
 			w.callBluff()
 		}
+		w.followAdvice()
 	}
 	w.haltForAudit()
 	w.exit()

@@ -1,0 +1,202 @@
+package sim
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/keelson-io/keelson/internal/base/machine"
+	"github.com/keelson-io/keelson/internal/cluster/picture"
+	"github.com/keelson-io/keelson/internal/destination"
+	"github.com/keelson-io/keelson/server/condition"
+	"github.com/keelson-io/keelson/server/remedy"
+)
+
+// blindOperator does exactly what the screen of keelson status shows. Its choices must depend on nothing but the status and the dice.
+type blindOperator struct {
+	*world
+	// at is the machine of the last status. It is nil for a workstation that has the endpoints of all members.
+	at *node
+	// stopped and changed have the servers that leave must start, and whose settings it must take back.
+	stopped, changed []*node
+}
+
+// ask runs keelson status at a random machine. If that shows nothing, it tries the next.
+func (o *blindOperator) ask() (s status) {
+	for _, o.at = range shuffled(o.dice, append(o.members(), nil)) {
+		if o.at == nil {
+			s, _ = o.status() // a status without an answer may have advice too
+		} else if s, _ = parseStatus(o.runOn(o.at, "status", "-w", "json")); s.Error != "" {
+			o.addWaiting(&s)
+		}
+		o.tell("$ keelson status on %s: %s", o.where(), s.shownAdvice())
+		if s.Error == "" || len(s.Conditions) > 0 {
+			break
+		}
+	}
+	return s
+}
+
+func (o *blindOperator) where() string {
+	if o.at == nil {
+		return "a workstation"
+	}
+	return o.at.name
+}
+
+// addWaiting stands in for the server info file, from which the command learns of a server without a client port.
+// A simulated machine has no /proc.
+func (o *blindOperator) addWaiting(s *status) {
+	l := o.at.running()
+	if l == nil || l.ready.Load() || l.list.Load() == nil {
+		return
+	}
+	self := &picture.Self{Waits: "it has no client port", Conditions: l.list.Load().All()}
+	verdict := picture.Compose(picture.Evidence{Now: o.at.clock.Now(), Here: &picture.Here{Name: o.at.name, Self: self}}).Judge()
+	findings, err := json.Marshal(verdict.Findings)
+	o.must(err)
+	o.logf("the info file of %s leads to: %s", o.at, findings)
+	s.Conditions = nil
+	if o.must(json.Unmarshal(findings, &s.Conditions)); len(s.Conditions) > 0 {
+		o.reach(pathAskedWaiting)
+	}
+}
+
+// shownSteps returns the steps on the screen, from top to bottom.
+func (s status) shownSteps() (steps []remedy.Step) {
+	for _, c := range s.Conditions {
+		if way, ok := c.Plan.Sure(); ok {
+			steps = append(steps, way.Steps...)
+		}
+	}
+	return steps
+}
+
+// shownAdvice returns the names of the conditions with their steps on the screen, for the story.
+func (s status) shownAdvice() string {
+	shown := []string{"serving is " + string(s.promise(condition.Serves).State)}
+	for _, c := range s.Conditions {
+		if way, ok := c.Plan.Sure(); ok {
+			shown = append(shown, fmt.Sprintf("%s %q", c.Name, remedy.Plan{way}.String()))
+		} else {
+			shown = append(shown, string(c.Name))
+		}
+	}
+	return strings.Join(shown, ", ")
+}
+
+// hand returns the function that does a step on one machine. It returns nil for a step that the simulator cannot do.
+func (o *blindOperator) hand(step remedy.Step) func(*node) {
+	switch step.Action {
+	case remedy.ActionStart:
+		return (*node).enable
+	case remedy.ActionStop:
+		return o.stop
+	case remedy.ActionRestart:
+		return func(n *node) {
+			n.stop()
+			n.enable()
+		}
+	case remedy.ActionSet, remedy.ActionUnset:
+		return func(n *node) {
+			o.changed = append(o.changed, n)
+			n.change(func() { n.advised = append(n.advised, step) })
+		}
+	case remedy.ActionRenew:
+		return o.issueCertificate
+	case remedy.ActionMoveAway:
+		return func(n *node) { o.moveAway(n, step.Target) }
+	case remedy.ActionRun:
+		if len(step.Words) > 1 && step.Words[0] == "keelson" {
+			return func(n *node) { o.paste(n, step) }
+		}
+	}
+	return nil
+}
+
+func (o *blindOperator) hasHand(step remedy.Step) bool { return o.hand(step) != nil }
+
+// take does a step on each of its machines. A step that names none is done where the operator is.
+func (o *blindOperator) take(step remedy.Step) {
+	do := o.hand(step)
+	if do == nil {
+		return
+	}
+	machines := slices.DeleteFunc(o.servers(), func(n *node) bool { return !isOn(step, n.name) })
+	if len(step.Machines) == 0 {
+		machines = []*node{cmp.Or(o.at, pick(o.dice, o.members()...))}
+	}
+	for _, n := range machines {
+		o.tell("  on %s: %s %s", n, step.Action, step.Target)
+		do(n)
+	}
+}
+
+func (o *blindOperator) stop(n *node) {
+	o.stopped = append(o.stopped, n)
+	n.stop()
+}
+
+// moveAway knows the snapshots in the destination, and the directories of a server's data.
+func (o *blindOperator) moveAway(n *node, target string) {
+	if _, isSnapshot := destination.ParseSnapshotName(target); isSnapshot {
+		_ = o.world.moveAway(target) // the destination may be away
+	} else if target == remedy.DataDirectory || dataPath.MatchString(target) {
+		o.stop(n)
+		n.wipe()
+	}
+}
+
+var (
+	// mountPath matches the directory of a node's disks, and then one mount point. dataPath matches the directories with all its data.
+	mountPath = regexp.MustCompile(`/[^=, ]*/disks/\d+/(` + dataMount + "|" + walMount + "|" + pkiMount + ")")
+	dataPath  = regexp.MustCompile(mountPath.String() + `/(data|data/member|wal)$`)
+)
+
+// paste runs the command of a step. The next status shows whether that has helped.
+func (o *blindOperator) paste(n *node, step remedy.Step) {
+	var args []string
+	for _, word := range step.Words[1:] {
+		switch {
+		case word != "--local": // each crash has moved the disks to a new directory
+			args = append(args, mountPath.ReplaceAllString(word, filepath.Dir(filepath.Dir(n.dataDir()))+"/$1"))
+		case !step.Connects && step.Words[1] != "status": // runOn leads the others to the machine's own server
+			args = append(args, "--data-dir="+n.dataDir())
+		}
+	}
+	_, _ = o.runOn(n, args...)
+}
+
+// runOn runs the command line on a machine. Its endpoint is that machine's server.
+func (o *blindOperator) runOn(n *node, args ...string) (out string, _ error) {
+	err := n.shell(func(on machine.Machine, _ string) (err error) {
+		out, err = o.runCommand(on, o.variables(args, n), args)
+		return err
+	})
+	return out, err
+}
+
+// leave takes back what the operator has done to the servers, so that the next episode begins with the plan's settings.
+func (o *blindOperator) leave() {
+	for _, n := range o.changed {
+		n.stop()
+		n.change(func() { n.advised = nil })
+	}
+	each(slices.Concat(o.changed, o.stopped), (*node).enable)
+}
+
+// withAdvice returns a server's flags after the steps that have set or removed some.
+func withAdvice(flags []string, steps []remedy.Step) []string {
+	for _, step := range steps {
+		flag := "--" + step.Target
+		flags = slices.DeleteFunc(flags, func(f string) bool { return f == flag || strings.HasPrefix(f, flag+"=") })
+		if step.Action == remedy.ActionSet {
+			flags = append(flags, flag+"="+step.Value)
+		}
+	}
+	return flags
+}
