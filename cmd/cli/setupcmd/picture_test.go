@@ -111,7 +111,7 @@ func TestStatusOfAStoppedService(t *testing.T) {
 		},
 	}
 	typo := "line " + strconv.Itoa(strings.Count(intact, "\n")+1)
-	for settings, want := range map[string][]string{intact: {"a is down"}, intact + "log-level info\n": {file, typo}} {
+	for settings, want := range map[string][]string{intact: {"the server on a is not running"}, intact + "log-level info\n": {file, typo}} {
 		_, err := a.systemd.Systemctl(t.Context(), "stop")
 		assert.OK(t, err)
 		write(t, file, settings)

@@ -28,7 +28,7 @@ import (
 )
 
 // ErrNotSetUp means that a directory has no record.
-var ErrNotSetUp = errors.New("it was not set up by keelson init or keelson join")
+var ErrNotSetUp = errors.New("that file is lost, or neither keelson init nor keelson join has set the directory up")
 
 // Self is what a machine's settings say about it.
 type Self struct {
