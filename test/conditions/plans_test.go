@@ -21,7 +21,7 @@ type situation struct {
 	*server
 	// way is the index of the way that fits the situation.
 	way int
-	// byHand repairs a fault for which the status has no way, and only says what to find out.
+	// byHand repairs a fault for which the status has no way, and only says what to find out or which command shows more.
 	byHand func()
 	// hands are the operator's abilities beyond those of everyHand.
 	hands operator.Hands
@@ -74,7 +74,13 @@ func (s situation) isCured(name condition.Name) {
 	hands := s.everyHand()
 	maps.Copy(hands, s.hands)
 	if s.byHand != nil {
-		hands = operator.Hands{remedy.ActionQuote: func(remedy.Step, string) { s.byHand() }}
+		hands = operator.Hands{
+			remedy.ActionQuote: func(remedy.Step, string) { s.byHand() },
+			remedy.ActionRun: func(look remedy.Step, _ string) {
+				paste(s.t, look.Words.String()+" || test $? = 1") // a look may find something missing
+				s.byHand()
+			},
+		}
 	}
 	operator.Follow(s.t, name, way, hands)
 	s.ends(name)
