@@ -16,6 +16,7 @@ import (
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
+	"github.com/keelson-io/keelson/test/kit/await"
 	nt "github.com/keelson-io/keelson/test/kit/nodetest"
 	"github.com/keelson-io/keelson/test/kit/pg"
 	"github.com/keelson-io/keelson/test/sim/simdisk"
@@ -98,4 +99,33 @@ func TestFindingsOfRelease06(t *testing.T) {
 		}
 		assert.OK(t, f.write(f.all))
 	}
+}
+
+func TestOnlyProofEndsConditionsOfBackup(t *testing.T) {
+	t.Parallel()
+	p := newPlace(t)
+	flags := []string{"--idle-time=10ms", "--backup-continuous=100ms", "--backup-schedule=@every 1h", "--backup-to=" + p.path()}
+	f := newFixture(t, flags...)
+	f.create("a")
+	e := f.Listing().Stores["a"]
+	nt.AwaitBackup(t, filepath.Join(p.path(), e.ID), 2)
+	f.stop()
+	for _, name := range inBackup {
+		f.findings.add(e.Location, condition.Condition{Name: name})
+	}
+	f.findings.save()
+	p.goAway()
+	f.start(flags...)
+	f.Check(nt.Patient(t))
+	for _, name := range inBackup {
+		if !hasCondition(f.conditions()["a"], name) {
+			t.Errorf("%s has ended while the destination is away", name)
+		}
+	}
+	p.comeBack()
+	await.Until(t, "the end of the conditions", func() bool {
+		f.Check(t.Context())
+		return len(f.conditions()["a"]) == 0
+	})
+	f.awaitUnloaded("a")
 }
