@@ -511,10 +511,16 @@ func TestLagCoversWritesThatWait(t *testing.T) {
 // The last upload lacks the relaxed writes before it. So the backup is older than that upload.
 func TestLagOfRelaxedWritesDuringAnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := newSite(t, 1, continuous, "--peers=", "--sync=relaxed", "--sync-interval=2m", "--sync-relaxed-prefixes=k")
+		s := newSite(t, 1, continuous)
+		s.Flags = append(s.Flags, "--peers=", "--advertise-client-urls="+s.Clients[0], "--sync=relaxed", "--sync-relaxed-prefixes=k")
+		s.Stop(0)
+		assert.OK(t, errors.Join(os.RemoveAll(s.Dir[0]), os.RemoveAll(s.dir)))
+		s.Start(0)
+		s.write(1, time.Second)
 		s.want("kept")
 		s.write(1, 10*time.Minute)
 		s.bucket.readOnly.Store(true)
+		s.write(1, 0)
 		first := time.Now()
 		s.write(10, 20*time.Second)
 		s.want("backup_failing")
