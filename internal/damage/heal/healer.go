@@ -207,7 +207,7 @@ func (h *Healer) updateNote(ctx context.Context) error {
 		return err
 	}
 	positions, repaired := parseNote(old), parseRepair(old)
-	if IsRecent(repaired, h.Machine.Now()) {
+	if condition.RecentRepair(repaired, h.Machine.Now()) {
 		h.repairs.note(repaired)
 	}
 	for _, position := range positions {

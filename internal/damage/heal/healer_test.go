@@ -154,7 +154,7 @@ func TestReplacedDataWarnsForADay(t *testing.T) {
 				if !strings.Contains(first, want) || !strings.Contains(first, time.Now().UTC().Format(time.RFC3339)) {
 					t.Errorf("the warning is %q", first)
 				}
-				time.Sleep(WarnFor - time.Minute)
+				time.Sleep(condition.ReplacedFor - time.Minute)
 				restarted, _ := runHealer(t, o)
 				assert.Equal(t, warning(restarted), first)
 				time.Sleep(time.Minute)

@@ -13,13 +13,6 @@ import (
 
 // This file reports data_replaced. A server that repairs its data by itself looks healthy afterwards, although its disk may be dying.
 
-// WarnFor is how long data_replaced holds. condition.Kinds repeats it for the manual.
-const WarnFor = 24 * time.Hour
-
-// IsRecent reports whether data_replaced still holds for a repair. A time far ahead does not count, because a clock that was
-// set back would otherwise keep the warning for years.
-func IsRecent(repair, now time.Time) bool { return now.Sub(repair).Abs() < WarnFor }
-
 // repairs follows the entries that the log has replaced with intact copies, from any source.
 type repairs struct {
 	// counting guards counted, the number of healed entries that are accounted for. It is held during an operator's repair.
@@ -47,7 +40,7 @@ func (h *Healer) lastRepair() time.Time {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !IsRecent(r.last, h.Machine.Now()) {
+	if !condition.RecentRepair(r.last, h.Machine.Now()) {
 		r.last = time.Time{}
 	}
 	return r.last
@@ -90,7 +83,7 @@ func (h *Healer) CheckReplaced(ctx context.Context) []condition.Condition {
 	}
 	var facts []string
 	if h.opts.DataDir != "" {
-		if at, why := datadir.ReplacedDamage(h.opts.DataDir); IsRecent(at, h.Machine.Now()) {
+		if at, why := datadir.ReplacedDamage(h.opts.DataDir); condition.RecentRepair(at, h.Machine.Now()) {
 			facts = append(facts, "at "+at.Format(time.RFC3339)+" the member replaced its data with a copy from the others, because it could not run on it: "+why)
 		}
 	}

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
+	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/kinetest"
 )
@@ -62,7 +62,7 @@ func TestFileIsDamaged(t *testing.T) {
 			found := s.CheckReplaced(t.Context())
 			assert.Equal(t, len(found), 1)
 			assert.Fails(t, found[0], aside[0])
-			assert.OK(t, os.Rename(aside[0], d.File+damagedMark+time.Now().UTC().Add(-heal.WarnFor).Format(dateSuffix)))
+			assert.OK(t, os.Rename(aside[0], d.File+damagedMark+time.Now().UTC().Add(-condition.ReplacedFor).Format(dateSuffix)))
 			assert.Equal(t, len(s.CheckReplaced(t.Context())), 0)
 		})
 	}

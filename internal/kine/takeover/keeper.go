@@ -15,7 +15,6 @@ import (
 	"github.com/keelson-io/keelson/drivers"
 	"github.com/keelson-io/keelson/internal/base/disk"
 	"github.com/keelson-io/keelson/internal/base/wait"
-	"github.com/keelson-io/keelson/internal/damage/heal"
 	"github.com/keelson-io/keelson/internal/kine/kinetable"
 	"github.com/keelson-io/keelson/internal/kine/statefile"
 	"github.com/keelson-io/keelson/internal/lineage"
@@ -513,7 +512,7 @@ func (k *Keeper) CheckReplaced(context.Context) []condition.Condition {
 	entries, _ := os.ReadDir(dir) // Check reports a directory that cannot be used
 	for _, e := range slices.Backward(entries) {
 		date, ok := strings.CutPrefix(e.Name(), base+damagedMark)
-		if at, err := time.Parse(dateSuffix, date); ok && err == nil && heal.IsRecent(at, time.Now()) {
+		if at, err := time.Parse(dateSuffix, date); ok && err == nil && condition.RecentRepair(at, time.Now()) {
 			text := fmt.Sprintf("at %s the server replaced %s, which was damaged. The damaged file is %s", at.Format(time.RFC3339), k.file.File, dir+e.Name())
 			return []condition.Condition{{Name: condition.DataReplaced, Text: text}}
 		}
