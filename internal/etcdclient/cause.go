@@ -27,39 +27,16 @@ import (
 // This file finds out why a connection has failed. gRPC keeps only the text of an error, and often that of a write which came after the
 // server's refusal. So a probe repeats the steps of the connection. It makes no call.
 
-// Cause says why a connection has failed.
-type Cause int
-
-// These are the causes that a probe can tell apart.
-const (
-	NoListener Cause = iota + 1
-	NoRoute
-	UnknownHost
-	ProxyFails
-	PortNeedsTLS
-	PortLacksTLS
-	ServerCertExpired // or not valid yet
-	ServerCertUntrusted
-	ServerCertMisnamed
-	ClientCertMissing
-	ClientCertExpired // or not valid yet
-	ClientCertUntrusted
-	ClientCertRevoked // or its name is not allowed. TLS has one alert for both
-)
-
 // ConnectError is the error of a connection whose cause is known. Its text is for people.
-type ConnectError struct {
-	Cause Cause
-	text  string
-}
+type ConnectError struct{ text string }
 
 func (e *ConnectError) Error() string { return e.text }
 
 // GRPCStatus gives the error the code of the call that has failed.
 func (e *ConnectError) GRPCStatus() *status.Status { return status.New(codes.Unavailable, e.text) }
 
-func because(cause Cause, format string, args ...any) *ConnectError {
-	return &ConnectError{cause, fmt.Sprintf(format, args...)}
+func because(format string, args ...any) *ConnectError {
+	return &ConnectError{fmt.Sprintf(format, args...)}
 }
 
 // probeTimeout limits a probe.
@@ -86,7 +63,7 @@ func (d *Dialer) findCause(ctx context.Context, endpoint string) *ConnectError {
 	// No CA is trusted, so the handshake ends at the server's certificate.
 	config := &tls.Config{ServerName: host, RootCAs: x509.NewCertPool(), NextProtos: []string{http2.NextProtoTLS}}
 	if errors.As(tls.Client(conn, config).Handshake(), new(*tls.CertificateVerificationError)) {
-		return because(PortNeedsTLS, "the port requires TLS: give an endpoint with https:// or unixs://, and --%scacert. The server may need "+
+		return because("the port requires TLS: give an endpoint with https:// or unixs://, and --%scacert. The server may need "+
 			"--%[1]scert and --%[1]skey too. On its own machine, most commands take --local instead", d.FlagPrefix)
 	}
 	return nil
@@ -119,11 +96,11 @@ func (d *Dialer) probeNetwork(ctx context.Context, endpoint string) (conn net.Co
 	case err == nil:
 		return conn, nil
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return nil, because(NoListener, "connection refused: no server listens at %s", address)
+		return nil, because("connection refused: no server listens at %s", address)
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
-		return nil, because(NoRoute, "this machine has no route to %s, or the machine there is off", address)
+		return nil, because("this machine has no route to %s, or the machine there is off", address)
 	case lookup != nil && lookup.IsNotFound:
-		return nil, because(UnknownHost, "the host name %s is not known to DNS", lookup.Name)
+		return nil, because("the host name %s is not known to DNS", lookup.Name)
 	}
 	return nil, nil
 }
@@ -149,7 +126,7 @@ func (d *Dialer) proxyFailure(endpoint, what string) *ConnectError {
 		exceptions = "no_proxy"
 	}
 	host := (&url.URL{Host: address}).Hostname()
-	return because(ProxyFails, "the variable %s sends the connection through the proxy %s, and %s. To connect directly, add %s to %s",
+	return because("the variable %s sends the connection through the proxy %s, and %s. To connect directly, add %s to %s",
 		variable, d.proxyFor(endpoint).Host, what, host, exceptions)
 }
 
@@ -194,7 +171,7 @@ func (d *Dialer) probeTLS(raw net.Conn, config *tls.Config) *ConnectError {
 		return d.serverCertFailure(refused)
 	}
 	if errors.As(err, new(tls.RecordHeaderError)) {
-		return because(PortLacksTLS, "the port has no TLS: give an endpoint with http:// or unix://")
+		return because("the port has no TLS: give an endpoint with http:// or unix://")
 	}
 	if remote, ok := errors.AsType[*net.OpError](err); ok && remote.Op == "remote error" && offer.request != nil {
 		return offer.failure(remote.Err, d.FlagPrefix)
@@ -205,15 +182,15 @@ func (d *Dialer) probeTLS(raw net.Conn, config *tls.Config) *ConnectError {
 func (d *Dialer) serverCertFailure(refused *tls.CertificateVerificationError) *ConnectError {
 	leaf := refused.UnverifiedCertificates[0]
 	if invalid, ok := errors.AsType[x509.CertificateInvalidError](refused.Err); ok && invalid.Reason == x509.Expired {
-		return because(ServerCertExpired, "the server's certificate %s. If that is not the time, set this machine's clock. Otherwise check the "+
+		return because("the server's certificate %s. If that is not the time, set this machine's clock. Otherwise check the "+
 			"clock of the server, and renew its certificate", validity(invalid.Cert))
 	}
 	if wrong, ok := errors.AsType[x509.HostnameError](refused.Err); ok {
-		return because(ServerCertMisnamed, "the server's certificate is not valid for %s. It has the DNS names %q, and the IP addresses %v",
+		return because("the server's certificate is not valid for %s. It has the DNS names %q, and the IP addresses %v",
 			wrong.Host, leaf.DNSNames, leaf.IPAddresses)
 	}
 	if errors.As(refused.Err, new(x509.UnknownAuthorityError)) {
-		return because(ServerCertUntrusted, "the server's certificate is signed by an unknown CA, %q: give that CA with --%scacert",
+		return because("the server's certificate is signed by an unknown CA, %q: give that CA with --%scacert",
 			leaf.Issuer.CommonName, d.FlagPrefix)
 	}
 	return nil
@@ -266,22 +243,22 @@ const (
 // failure explains the server's alert. Older servers send alertBadCertificate for every cause, so it looks at the certificate too.
 func (o *clientOffer) failure(alert error, flagPrefix string) *ConnectError {
 	if len(o.chain) == 0 {
-		return because(ClientCertMissing, "the server requires a client certificate: give --%scert and --%[1]skey", flagPrefix)
+		return because("the server requires a client certificate: give --%scert and --%[1]skey", flagPrefix)
 	}
 	is := func(a tls.AlertError) bool { return alert.Error() == a.Error() } // package tls does not export the type of a received alert
 	leaf, now := o.chain[0], time.Now()
 	name := fmt.Sprintf("the client certificate %q", leaf.Subject.CommonName)
 	switch {
 	case now.After(leaf.NotAfter), now.Before(leaf.NotBefore):
-		return because(ClientCertExpired, "%s %s. If that is the time, get a new certificate", name, validity(leaf))
+		return because("%s %s. If that is the time, get a new certificate", name, validity(leaf))
 	case is(alertExpired):
-		return because(ClientCertExpired, "the server says that %s or its CA has expired, or is not valid yet. The certificate is valid from %s to %s, "+
+		return because("the server says that %s or its CA has expired, or is not valid yet. The certificate is valid from %s to %s, "+
 			"so the server's clock may be wrong", name, leaf.NotBefore.UTC().Format(time.DateOnly), leaf.NotAfter.UTC().Format(time.DateOnly))
 	case is(alertUnknownCA), is(alertBadCertificate) && !o.hasWantedCA():
-		return because(ClientCertUntrusted, "the server does not trust the CA %q, which has signed %s. That CA is of another cluster, or was retired: "+
+		return because("the server does not trust the CA %q, which has signed %s. That CA is of another cluster, or was retired: "+
 			"get a certificate from this cluster's CA", leaf.Issuer.CommonName, name)
 	case is(alertBadCertificate), is(alertRevoked):
-		return because(ClientCertRevoked, "the server refuses %s (serial %x). It has been revoked, or the server does not allow its name or its key usage: "+
+		return because("the server refuses %s (serial %x). It has been revoked, or the server does not allow its name or its key usage: "+
 			"get a new certificate", name, leaf.SerialNumber)
 	}
 	return nil

@@ -58,22 +58,21 @@ func TestCauses(t *testing.T) {
 	for name, c := range map[string]struct {
 		endpoint string
 		client   *testcert.Cert
-		cause    Cause
 		text     string
 	}{
-		"a good client":      {good, alice, 0, ""},
-		"revoked":            {good, ca.Client("thief"), ClientCertRevoked, `"thief"`},
-		"revoked in TLS 1.2": {secure(ca.Server("s", here), tls.VersionTLS12), ca.Client("thief"), ClientCertRevoked, "revoked"},
-		"expired":            {good, ca.Client("alice", old), ClientCertExpired, "1999-02-03 04:05"},
-		"a foreign client":   {good, testcert.Root("theirs").Client("alice"), ClientCertUntrusted, `"theirs"`},
-		"no certificate":     {good, nil, ClientCertMissing, "--cert"},
-		"an expired server":  {secure(ca.Server("s", here, old), 0), alice, ServerCertExpired, "1999-02-03 04:05 UTC, and this machine's clock says 2"},
-		"a foreign server":   {secure(testcert.Root("theirs").Server("s", here), 0), alice, ServerCertUntrusted, `"theirs"`},
-		"another name":       {secure(ca.Server("s"), 0), alice, ServerCertMisnamed, `["s"]`},
-		"http for https":     {strings.Replace(good, "https", "http", 1), nil, PortNeedsTLS, "https://"},
-		"https for http":     {"https://" + serve(t), alice, PortLacksTLS, "http://"},
-		"a proxy":            {"https://store.invalid:2379", alice, ProxyFails, "(403 Forbidden). To connect directly, add store.invalid to NO_PROXY"},
-		"a dead socket":      {"unix://" + deadSocket(t), nil, NoListener, "no server listens"},
+		"a good client":      {good, alice, ""},
+		"revoked":            {good, ca.Client("thief"), `"thief"`},
+		"revoked in TLS 1.2": {secure(ca.Server("s", here), tls.VersionTLS12), ca.Client("thief"), "revoked"},
+		"expired":            {good, ca.Client("alice", old), "1999-02-03 04:05"},
+		"a foreign client":   {good, testcert.Root("theirs").Client("alice"), `"theirs"`},
+		"no certificate":     {good, nil, "--cert"},
+		"an expired server":  {secure(ca.Server("s", here, old), 0), alice, "1999-02-03 04:05 UTC, and this machine's clock says 2"},
+		"a foreign server":   {secure(testcert.Root("theirs").Server("s", here), 0), alice, `"theirs"`},
+		"another name":       {secure(ca.Server("s"), 0), alice, `["s"]`},
+		"http for https":     {strings.Replace(good, "https", "http", 1), nil, "https://"},
+		"https for http":     {"https://" + serve(t), alice, "http://"},
+		"a proxy":            {"https://store.invalid:2379", alice, "(403 Forbidden). To connect directly, add store.invalid to NO_PROXY"},
+		"a dead socket":      {"unix://" + deadSocket(t), nil, "no server listens"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -86,14 +85,14 @@ func TestCauses(t *testing.T) {
 			d, err := NewDialer(o)
 			assert.OK(t, err)
 			conn, err := d.Reach(t.Context(), c.endpoint)
-			if c.cause == 0 {
+			if c.text == "" {
 				assert.OK(t, err)
 				assert.OK(t, conn.Close())
 				return
 			}
 			got, ok := errors.AsType[*ConnectError](err)
-			if !ok || got.Cause != c.cause || !strings.Contains(err.Error(), c.text) || strings.Contains(err.Error(), "secret") {
-				t.Errorf("got %#v (%v), want the cause %d and %q", got, err, c.cause, c.text)
+			if !ok || !strings.Contains(err.Error(), c.text) || strings.Contains(err.Error(), "secret") {
+				t.Errorf("got %#v (%v), want %q", got, err, c.text)
 			}
 		})
 	}
