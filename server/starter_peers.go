@@ -130,7 +130,7 @@ func (s *starter) askToJoin(ctx context.Context, step start.Step) (err error) {
 		return s.wait(ctx, cmp.Or(err, ctx.Err()))
 	}
 	if s.state == start.Damaged { // for the condition data_replaced
-		if err := f.Dir.NoteDamage(s.opts.Machine.Now(), f.Ended.Why); err != nil {
+		if err := f.Dir.NoteDamage(s.opts.Machine.Now(), f.Ended.Evidence()); err != nil {
 			return err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -99,6 +100,9 @@ func TestDamagedMemberJoinsAnew(t *testing.T) {
 		awaitWhole(s, keys)
 		s.AwaitCondition(condition.DamagedMember, 0, i)
 		s.AwaitCondition(condition.DataReplaced, 1, i)
+		if _, why := datadir.ReplacedDamage(s.Dir[i]); why == "" || strings.Contains(why, "keelson repair") || strings.Contains(why, "add it again") {
+			t.Errorf("the warning must have the error, and no advice: %q", why)
+		}
 		nt.Must[os.FileInfo](t)(os.Stat(filepath.Join(s.Dir[i], "member.removed", "keelson.db")))
 		nt.Must[os.FileInfo](t)(os.Stat(filepath.Join(s.Dir[i], "member.removed", "removed"))) // a crash halfway leaves a former server
 	}

@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/keelson-io/keelson/drivers"
@@ -459,6 +460,19 @@ type Transition struct {
 }
 
 func (t *Transition) Error() string { return t.Why }
+
+// Evidence returns the error of a Damaged server without its advice, which would mislead once the server has replaced its data.
+// A driver's advice follows the first sentence, and this package's follows a colon.
+func (t *Transition) Evidence() string {
+	why, _, _ := strings.Cut(strings.ReplaceAll(t.Why, "\n", "; "), ". ")
+	for _, d := range damages {
+		fact, _, advises := strings.Cut(d.Error(), ": ")
+		if before, _, found := strings.Cut(why, fact); advises && found {
+			return before + fact
+		}
+	}
+	return why
+}
 
 // damages are the errors that a restart on the same files would meet again.
 var damages = []error{

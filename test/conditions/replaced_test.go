@@ -19,9 +19,8 @@ var _ = bringsAbout(condition.DataReplaced, func(t *testing.T) situation {
 	assert.OK(t, err)
 	copy(data, "no header")
 	assert.OK(t, os.WriteFile(path, data, 0o600))
-	s.startAgain().awaitText(condition.DataReplaced, "keelson.db")
+	s.startAgain().awaitText(condition.DataReplaced, "could not run on it")
 	s.startAgain().ready()
-	t.Log(s.run("status"))
 	aside := datadir.MemberDir(s.DataDir) + datadir.AsideSuffix
 	return situation{server: s, keeps: "before", byHand: func() { assert.OK(t, os.RemoveAll(aside)) }}
 })

@@ -54,7 +54,7 @@ func TestJoinFindsClosedPorts(t *testing.T) {
 	wall.closed.Store(peer, nil)
 	wall.closed.Store(b.address, nil)
 	token := a.invite()
-	b.unchanged(func() output { return b.join(token) }).want(t, 1, "a cannot reach b at "+peer, "Allow connections from a to "+peer)
+	b.unchanged(func() output { return b.join(token) }).want(t, 1, "a cannot reach b at "+peer, "Allow connections from the other machines to "+peer)
 	wall.closed.Delete(peer)
 	b.join(token).want(t, 0, "Warning: a cannot reach b at "+b.address)
 }
