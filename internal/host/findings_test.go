@@ -12,6 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/keelson-io/keelson/internal/base/reason"
+	"github.com/keelson-io/keelson/internal/protocol/adminpb"
 	"github.com/keelson-io/keelson/internal/testing/slow"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
@@ -116,7 +117,7 @@ func TestOnlyProofEndsConditionsOfBackup(t *testing.T) {
 	f.findings.save()
 	p.goAway()
 	f.start(flags...)
-	f.Check(nt.Patient(t))
+	nt.Must[*adminpb.StoreListResponse](t)(f.stores.List(nt.Patient(t), &adminpb.StoreListRequest{CheckMs: time.Minute.Milliseconds()}))
 	for _, name := range inBackup {
 		if !hasCondition(f.conditions()["a"], name) {
 			t.Errorf("%s has ended while the destination is away", name)

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -42,11 +43,8 @@ type pendingBackup struct {
 }
 
 func (d *pendingBackup) condition() condition.Condition {
-	text := "the store was unloaded, and its continuous backup may lack its last writes"
-	if d.notUploaded != nil {
-		text += ": " + audit.Cause(d.notUploaded)
-	}
-	return condition.Condition{Name: condition.BackupBehind, Text: text}
+	seen := cmp.Or(audit.Cause(d.notUploaded), "its continuous backup may lack its last writes")
+	return condition.Condition{Name: condition.BackupBehind, Text: "the store was unloaded, and " + seen}
 }
 
 // findPendingBackups is called at the start. Each store without a backed-up marker has a pending backup.

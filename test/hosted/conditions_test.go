@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/keelson-io/keelson/internal/protocol/adminpb"
+	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/test/kit/assert"
 	"github.com/keelson-io/keelson/test/kit/await"
 	"github.com/keelson-io/keelson/test/kit/nodetest"
@@ -214,7 +215,7 @@ func TestConditionsOfTheBackup(t *testing.T) {
 	repair := sync.OnceValue(func() error { return errors.Join(os.Remove(m.backups), os.Rename(m.File("away"), m.backups)) })
 	m.whileStopped(func() error { // the host would retry only after a long pause
 		m.findsOut(behind, repair)
-		m.findsOut(unsaved, repair)
+		m.follow(unsaved, operating{hands: operator.Hands{remedy.ActionRun: func(remedy.Step, string) { assert.OK(t, repair()) }}}) // a look at the path
 		return nil
 	})
 	nodetest.AwaitBackup(t, m.folder("red"), m.mustPut(0, "red"))

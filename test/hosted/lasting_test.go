@@ -60,7 +60,7 @@ func TestNoCompactionLastsUntilCompaction(t *testing.T) {
 	m.fill("red")
 	finding := fmt.Appendf(nil, `{%q: {"compacted": %d, "conditions": [{"name": "no_compaction"}]}}`, filepath.Base(m.dataOf("red")), revision)
 	m.whileStopped(func() error { return os.WriteFile(m.File("host0/data/conditions-v1.json"), finding, 0o600) })
-	m.customersView("red", "no_compaction", "free the space")
+	m.customersView("red", "no_compaction", "space of old versions")
 	m.awaitUnloaded()
 	m.cure("no_compaction", "red", operating{})
 }

@@ -126,8 +126,9 @@ func (m *mishap) see(name, store string) shownCondition {
 		m.t.Errorf("the screen lacks %s", name)
 	}
 	way, _ := c.Plan.Sure()
+	grouped := strings.Contains(strings.Join(strings.Fields(screen), " "), "also holds in")
 	for _, step := range way.Steps {
-		if len(step.Words) > 0 && !strings.Contains(screen, "  "+step.Words.String()+"\n") && !strings.Contains(screen, "also holds in") {
+		if len(step.Words) > 0 && !strings.Contains(screen, "  "+step.Words.String()+"\n") && !grouped {
 			m.t.Errorf("the screen lacks the line %s", step.Words)
 		}
 	}
