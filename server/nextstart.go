@@ -303,3 +303,14 @@ func listenURLs(o *config.Options) config.URLs {
 	}
 	return urls
 }
+
+// placesOf returns the directories of the backup and of the witness.
+func placesOf(o *config.Options) (dirs []string) {
+	if place := o.BackupDestination(); place.IsSet() && !place.InBucket() {
+		dirs = append(dirs, place.Absolute().Dir())
+	}
+	if filepath.IsAbs(o.Witness) {
+		dirs = append(dirs, o.Witness)
+	}
+	return slices.Compact(dirs)
+}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -26,7 +25,6 @@ import (
 	"github.com/keelson-io/keelson/server/config"
 	"github.com/keelson-io/keelson/server/front"
 	"github.com/keelson-io/keelson/server/metrics"
-	"github.com/keelson-io/keelson/server/remedy"
 	"github.com/keelson-io/keelson/server/selfmanage"
 	"github.com/keelson-io/keelson/server/store"
 	"github.com/keelson-io/keelson/server/token"
@@ -66,31 +64,11 @@ func newSetup(opts config.Options, env Environment) *setup {
 	s.conditions.Locate(site)
 	s.binding = s.conditions.NewPart()
 	s.installation = selfcheck.InstallationOf(site, opts.PKIDir)
-	s.conditions.Uses(storageOf(&opts), placesOf(&opts)...)
 	if env.ShareConditions != nil {
 		env.ShareConditions(s.conditions)
 	}
 	s.remedies = restore.Remedies{Flags: &s.opts, Server: true, Installed: site.Alike, Dir: s.installation.Dir, Members: s.members}
 	return s
-}
-
-// storageOf names the place of the data, for a check that hangs there.
-func storageOf(o *config.Options) string {
-	if o.UsesDatabase() {
-		return remedy.Database
-	}
-	return config.AbsoluteIfSet(o.DataDir)
-}
-
-// placesOf returns the directories of the backup and of the witness. Unlike a bucket, a mount can block a check without a limit.
-func placesOf(o *config.Options) (dirs []string) {
-	if place := o.BackupDestination(); place.IsSet() && !place.InBucket() {
-		dirs = append(dirs, place.Absolute().Dir())
-	}
-	if filepath.IsAbs(o.Witness) {
-		dirs = append(dirs, o.Witness)
-	}
-	return slices.Compact(dirs)
 }
 
 // members returns the members that the loaded store records.

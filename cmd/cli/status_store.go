@@ -322,7 +322,9 @@ func (s *storeStatus) String() string {
 	if len(s.Members) > 0 {
 		s.writeMembers(&head)
 	}
-	if s.Error != "" {
+	if s.Error != "" && slices.ContainsFunc(s.Members, func(m memberStatus) bool { return m.Revision > 0 }) {
+		fmt.Fprintf(&head, "\nThe command has asked with this machine's key, because its request as a client has failed:\n%s\n", s.Error)
+	} else if s.Error != "" {
 		fmt.Fprintf(&head, "No server has answered this command:\n%s\n", s.Error)
 	}
 	if s.Keys != nil {

@@ -193,7 +193,7 @@ groups:
       description: '{{ $labels.instance }} has not finished a scan of its whole store for {{ $value | humanizeDuration }}. Corruption may go unnoticed.'
   - alert: KeelsonCondition
     expr: |
-      keelson_condition{job=~".*etcd.*|.*keelson.*", name!~"disk_low|slow_disk|database_unsafe|nearly_full|full_soon|at_quota|no_compaction|old_bytes|data_replaced|member_away|one_disk|no_failover|no_replacement|witness_failing|backup_unmounted|backup_failing|certificate_expiring|certificate_unusable|client_expiring|clients_refused|eviction_unfinished|url_unusable|restart_unsafe|check_hangs|standby_behind|old_source|kine_unnoted|retained|free_space|witness_unused|no_backup|backup_same_disk|rotation_unfinished|standby"} > 0
+      keelson_condition{job=~".*etcd.*|.*keelson.*", name!~"disk_low|slow_disk|database_unsafe|nearly_full|full_soon|at_quota|no_compaction|old_bytes|data_replaced|certificate_unusable|url_unusable|member_away|one_disk|no_failover|no_replacement|witness_failing|backup_unmounted|backup_failing|certificate_expiring|client_expiring|clients_refused|eviction_unfinished|restart_unsafe|check_hangs|standby_behind|old_source|kine_unnoted|retained|free_space|witness_unused|no_backup|backup_same_disk|rotation_unfinished|standby"} > 0
     for: 1m
     labels:
       severity: critical
@@ -202,7 +202,7 @@ groups:
       description: '{{ $labels.instance }} has the condition {{ $labels.name }}{{ with $labels.store }} in the store {{ . }}{{ end }}. keelson status shows the remedy. See docs/every-day/status.md#conditions.'
   - alert: KeelsonConditionWarning
     expr: |
-      keelson_condition{job=~".*etcd.*|.*keelson.*", name=~"disk_low|slow_disk|database_unsafe|nearly_full|full_soon|at_quota|no_compaction|old_bytes|data_replaced|member_away|one_disk|no_failover|no_replacement|witness_failing|backup_unmounted|backup_failing|certificate_expiring|certificate_unusable|client_expiring|clients_refused|eviction_unfinished|url_unusable|restart_unsafe|check_hangs|standby_behind|old_source|kine_unnoted"} > 0
+      keelson_condition{job=~".*etcd.*|.*keelson.*", name=~"disk_low|slow_disk|database_unsafe|nearly_full|full_soon|at_quota|no_compaction|old_bytes|data_replaced|certificate_unusable|url_unusable|member_away|one_disk|no_failover|no_replacement|witness_failing|backup_unmounted|backup_failing|certificate_expiring|client_expiring|clients_refused|eviction_unfinished|restart_unsafe|check_hangs|standby_behind|old_source|kine_unnoted"} > 0
     for: 10m
     labels:
       severity: warning

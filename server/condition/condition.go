@@ -41,8 +41,6 @@ type Condition struct {
 	Plan remedy.Plan
 	// Reason tells the causes of one condition apart, where a program needs that.
 	Reason reason.Reason
-	// Causes lists the conditions that follow from this one. While it holds, their remedies point to it.
-	Causes []Name
 	// Since is set by List.Set. It is zero if it is unknown.
 	Since time.Time
 	// Servers has the names of the servers that report the condition. A List sets its own.
@@ -139,8 +137,6 @@ type List struct {
 	logger  *slog.Logger
 	machine machine.Machine
 	site    remedy.Site
-	storage string
-	places  []string
 
 	mu      sync.Mutex
 	held    map[Name]*held
@@ -201,7 +197,7 @@ func (l *List) set(part *Part, c Condition) {
 		h.reports = append(h.reports, report{part, c})
 	}
 	h.showFirst()
-	c = l.explained(h.Condition)
+	c = h.Condition
 	l.mu.Unlock()
 	if level, logged := logLevels[c.Name.Kind().Severity]; logged && h.reminder.Due(c.Text) {
 		l.logger.Log(context.Background(), level, c.Text, "condition", string(c.Name), "remedy", c.FullRemedy())
@@ -249,7 +245,7 @@ func (l *List) All() (all []Condition) {
 		if now := l.machine.Now(); walltime.Undated(h.Since.UnixMilli(), now.UnixMilli()) { // the clock was set meanwhile
 			h.Since = now.Add(-time.Since(h.began))
 		}
-		all = append(all, l.explained(h.Condition))
+		all = append(all, h.Condition)
 	}
 	slices.SortFunc(all, func(a, b Condition) int { return cmp.Compare(a.Name, b.Name) })
 	return all
@@ -280,16 +276,6 @@ func (l *List) Collect(out chan<- prometheus.Metric) {
 		}
 		out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, string(name))
 	}
-}
-
-// explained returns c. If another condition causes c, the remedy points there. The caller holds l.mu.
-func (l *List) explained(c Condition) Condition {
-	for name, h := range l.held {
-		if slices.ContainsFunc(h.reports, func(r report) bool { return slices.Contains(r.Causes, c.Name) }) {
-			c.Plan = remedy.Do(remedy.Follow(name))
-		}
-	}
-	return c
 }
 
 // Part reports all conditions of one part of a server at once. A condition holds while any part reports it, and shows the text
@@ -389,25 +375,7 @@ func (l *List) addHung(delta int) {
 	}
 	l.Set(Condition{
 		Name: CheckHangs, Text: "one of the server's health checks is stuck, so the list of conditions may be incomplete or stale",
-		Plan: l.planForHang(),
 	})
-}
-
-// Uses tells the list what its checks read: the server's directory or remedy.Database, and the places of its backup and its witness.
-// It must be called before the list is used.
-func (l *List) Uses(storage string, places ...string) { l.storage, l.places = storage, places }
-
-func (l *List) planForHang() remedy.Plan {
-	const note = "the goroutines in keelson status --report show where the check is stuck"
-	repair := remedy.RepairDisk(cmp.Or(l.storage, remedy.DataDirectory)).Noting(note)
-	if len(l.places) == 0 {
-		return remedy.Do(repair)
-	}
-	plan := remedy.If(repair.Target+" does not respond", repair)
-	for _, place := range l.places {
-		plan = plan.OrIf(place+" does not respond", remedy.RepairPlace(place))
-	}
-	return plan
 }
 
 // Refresh runs all checks at once. It returns when they have ended, or when ctx ends. A check that is late still reports.

@@ -254,15 +254,27 @@ var Kinds = []Kind{
 		Page:    "docs/emergencies/no-leader.md",
 	},
 	{
+		Name: CertificateUnusable, Severity: Warning, Breaks: []Promise{Restart},
+		Meaning: "A TLS file cannot be read, a renewed certificate is invalid, one member rejects another member's certificate, the server cannot update the files in its `--pki-dir`, or the CA there [may not sign for it](../every-day/certificates.md#use-your-own-ca)",
+		FindOut: "which certificate, key or list of CAs has changed, and on which machine",
+		Page:    "docs/every-day/security.md#if-a-certificate-cannot-be-used",
+	},
+	{
+		Name: URLUnusable, Severity: Warning,
+		Meaning: "New connections to an advertised URL fail. Existing connections may still work",
+		FindOut: "whether that address is still right, and what answers or blocks connections there",
+		Page:    "docs/every-day/members.md#if-new-connections-fail",
+	},
+	{
 		Name: MemberAway, Severity: Warning, Breaks: []Promise{Failover},
 		Meaning: "A member is down or unreachable, or the cluster has fewer members than it should have",
-		FindOut: "whether that machine runs, and what keelson status --local says there",
+		FindOut: "whether that machine is on and connected, and what keelson status --local says there",
 		Page:    "docs/every-day/members.md#if-a-member-is-missing",
 	},
 	{
 		Name: OneDisk, Severity: Warning, OfStore: true, Breaks: []Promise{Failover},
 		Meaning: "One member of a two-member cluster runs alone, so new writes are stored on only one disk",
-		FindOut: "whether the other machine runs, and what keelson status --local says there",
+		FindOut: "whether the other machine is on and connected, and what keelson status --local says there",
 		Page:    "docs/set-up/two-machines.md",
 	},
 	{
@@ -326,12 +338,6 @@ var Kinds = []Kind{
 		Page:    "docs/every-day/security.md#renew-certificates",
 	},
 	{
-		Name: CertificateUnusable, Severity: Warning, Breaks: []Promise{Restart},
-		Meaning: "A TLS file cannot be read, a renewed certificate is invalid, one member rejects another member's certificate, the server cannot update the files in its `--pki-dir`, or the CA there [may not sign for it](../every-day/certificates.md#use-your-own-ca)",
-		FindOut: "which certificate, key or list of CAs has changed, and on which machine",
-		Page:    "docs/every-day/security.md#if-a-certificate-cannot-be-used",
-	},
-	{
 		Name: ClientExpiring, Severity: Warning, OfStore: true,
 		Meaning: "A client certificate that was issued by `keelson cert issue` expires soon, or has expired",
 		FindOut: "whether that client is still in use",
@@ -366,12 +372,6 @@ var Kinds = []Kind{
 		Meaning: "This machine was evicted from the cluster, or another machine has joined under its name. It no longer serves clients",
 		FindOut: "whether this machine should join the cluster again",
 		Page:    "docs/every-day/members.md#replace-a-machine",
-	},
-	{
-		Name: URLUnusable, Severity: Warning,
-		Meaning: "New connections to an advertised URL fail. Existing connections may still work",
-		FindOut: "whether that address is still right, and what answers or blocks connections there",
-		Page:    "docs/every-day/members.md#if-new-connections-fail",
 	},
 	{
 		Name: RestartUnsafe, Severity: Warning, Breaks: []Promise{Restart},

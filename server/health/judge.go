@@ -100,7 +100,7 @@ func (j *judge) leader() {
 	if j.hasLeader() {
 		return
 	}
-	text := "the server has no leader, so writes fail"
+	text := "the server has no leader, so it takes no writes"
 	if j.SharedDatabase {
 		text = "the server cannot use its database, so writes fail"
 	}

@@ -108,8 +108,8 @@ var failingDestination = []condition.Name{
 	condition.BackupUnmounted, condition.BackupFailing, condition.WitnessFailing, condition.BackupBehind, condition.CatalogUnsaved,
 }
 
-// DropHarmful removes the ways that accept a loss or create a directory, while the destination of a backup or a witness fails.
-// That destination may have what seems lost, and a new directory would hide that its share is not mounted.
+// DropHarmful removes the ways that accept a loss, while the destination of a backup or a witness fails. That destination may have
+// what seems lost. No way creates a directory at any time, because a new one would hide that its share is not mounted.
 func DropHarmful(all []condition.Condition) {
 	for i, c := range all {
 		blind := slices.ContainsFunc(all, func(other condition.Condition) bool {
@@ -118,7 +118,7 @@ func DropHarmful(all []condition.Condition) {
 		if blind {
 			all[i].Plan = c.Plan.Without(func(w remedy.Way) bool {
 				return w.Loses != "" || slices.ContainsFunc(w.Steps, func(s remedy.Step) bool {
-					return s.Action == remedy.ActionCreate || slices.Contains(s.Words, "accept")
+					return slices.Contains(s.Words, "accept") || slices.Contains(s.Words, "--empty")
 				})
 			})
 		}

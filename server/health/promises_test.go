@@ -59,13 +59,13 @@ func TestJoinPromises(t *testing.T) {
 
 func TestNoLossWhileDestinationFails(t *testing.T) {
 	plan := remedy.If("you keep the store", remedy.Run("accept", "keelson", "backup", "accept")).
-		OrIf("you need them", remedy.Run("restore")).Losing("writes").OrIf("it is new", remedy.Create("/mnt/nas")).OrIf("it has moved", remedy.PutBack("/mnt/nas"))
+		OrIf("you need them", remedy.Run("restore")).Losing("writes").OrIf("it has moved", remedy.PutBack("/mnt/nas"))
 	for _, c := range []struct {
 		beside condition.Condition
 		ways   int
 	}{
-		{condition.Condition{Name: condition.DiskLow}, 4},
-		{condition.Condition{Name: condition.BackupFailing, Store: "blue"}, 4},
+		{condition.Condition{Name: condition.DiskLow}, 3},
+		{condition.Condition{Name: condition.BackupFailing, Store: "blue"}, 3},
 		{condition.Condition{Name: condition.BackupFailing, Store: "red"}, 1},
 		{condition.Condition{Name: condition.BackupUnmounted}, 1},
 		{condition.Condition{Name: condition.WitnessFailing}, 1},

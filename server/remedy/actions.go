@@ -20,20 +20,15 @@ const (
 	ActionMoveAway Action = "move_away"
 	ActionRenew    Action = "renew"
 	ActionPermit   Action = "permit"
-	ActionCreate   Action = "create"
 
 	ActionFreeSpace   Action = "free_space"
 	ActionRepairDisk  Action = "repair_disk"
-	ActionFasterDisk  Action = "faster_disk"
 	ActionMount       Action = "mount"
 	ActionRemount     Action = "remount"
 	ActionRepairPlace Action = "repair_place"
 
 	ActionOpen       Action = "open"
-	ActionLetOut     Action = "let_out"
-	ActionAssign     Action = "assign"
 	ActionSetClock   Action = "set_clock"
-	ActionResolve    Action = "resolve"
 	ActionRaiseLimit Action = "raise_limit"
 
 	ActionStartOther  Action = "start_other"
@@ -44,11 +39,9 @@ const (
 	ActionDeleteKeys Action = "delete_keys"
 	ActionRedirect   Action = "redirect"
 	ActionTell       Action = "tell"
-	ActionThrottle   Action = "throttle"
 
-	ActionWait   Action = "wait"
-	ActionFollow Action = "follow"
-	ActionQuote  Action = "quote"
+	ActionWait  Action = "wait"
+	ActionQuote Action = "quote"
 )
 
 // action has what all steps of one action have in common.
@@ -73,20 +66,15 @@ var actions = map[Action]action{
 	ActionMoveAway: {true, "move {target} away{on}"},
 	ActionRenew:    {true, "replace {target}{on} with {value}"},
 	ActionPermit:   {true, "let the server's user {value}{on}"},
-	ActionCreate:   {true, "create {target}{on}"},
 
 	ActionFreeSpace:   {true, "delete other files on the disk of {target}{on}, or enlarge that disk"},
 	ActionRepairDisk:  {true, "repair the disk of {target}{on}"},
-	ActionFasterDisk:  {true, "move {target}{on} to a faster disk, or to one that nothing else uses"},
 	ActionMount:       {true, "mount {value} at {target}{on}"},
 	ActionRemount:     {true, "mount the file system of {target} again{on}, for reading and writing"},
 	ActionRepairPlace: {true, "make {target} writable again{on}"},
 
 	ActionOpen:       {true, "allow connections from {value} to {target}{on}"},
-	ActionLetOut:     {true, "allow outgoing connections to {target}{on}"},
-	ActionAssign:     {true, "assign the address {target} again{on}"},
 	ActionSetClock:   {true, "set the clock{on}"},
-	ActionResolve:    {false, "make DNS{on} resolve {target} to {value}"},
 	ActionRaiseLimit: {true, "raise the server's limit of open files{on}"},
 
 	ActionStartOther:  {false, "start {target}"},
@@ -97,11 +85,9 @@ var actions = map[Action]action{
 	ActionDeleteKeys: {false, "delete keys under {target}"},
 	ActionRedirect:   {false, "point {target} at {value}"},
 	ActionTell:       {false, "tell {target}"},
-	ActionThrottle:   {false, "slow {target} down"},
 
-	ActionWait:   {false, "wait until {target}"},
-	ActionFollow: {false, "first follow the remedy of {target}"},
-	ActionQuote:  {false, "{target}"},
+	ActionWait:  {false, "wait until {target}"},
+	ActionQuote: {false, "{target}"},
 }
 
 // Run returns a step that runs a command on a server's machine. The purpose follows "To", as in "discard this member's data".
@@ -153,17 +139,11 @@ func Renew(path, with string) Step {
 	return Step{Action: ActionRenew, Target: path, Value: cmp.Or(with, "a renewed certificate")}
 }
 
-// Create returns a step that makes an empty directory or bucket.
-func Create(name string) Step { return Step{Action: ActionCreate, Target: name} }
-
 // FreeSpace returns a step that makes room on the disk of a path.
 func FreeSpace(path string) Step { return Step{Action: ActionFreeSpace, Target: path} }
 
 // RepairDisk returns a step for a disk that hangs, or returns errors.
 func RepairDisk(path string) Step { return Step{Action: ActionRepairDisk, Target: path} }
-
-// FasterDisk returns a step for a slow disk.
-func FasterDisk(path string) Step { return Step{Action: ActionFasterDisk, Target: path} }
 
 // Mount returns a step that mounts something at a path, such as "the shared directory".
 func Mount(what, path string) Step { return Step{Action: ActionMount, Target: path, Value: what} }
@@ -177,17 +157,8 @@ func RepairPlace(name string) Step { return Step{Action: ActionRepairPlace, Targ
 // Open returns a step that lets connections reach an address. from names those that are kept out.
 func Open(address, from string) Step { return Step{Action: ActionOpen, Target: address, Value: from} }
 
-// LetOut returns a step for a machine whose own firewall keeps it from some addresses.
-func LetOut(addresses ...string) Step { return Step{Action: ActionLetOut, Target: List(addresses)} }
-
-// Assign returns a step that gives a machine its IP address back.
-func Assign(ip string) Step { return Step{Action: ActionAssign, Target: ip} }
-
 // SetClock returns a step that sets a machine's clock to the real time.
 func SetClock() Step { return Step{Action: ActionSetClock} }
-
-// Resolve returns a step that creates or corrects the DNS record of a host name.
-func Resolve(name, to string) Step { return Step{Action: ActionResolve, Target: name, Value: to} }
 
 // RaiseLimit returns a step that lets a server open more files from its next start on.
 func RaiseLimit() Step { return Step{Action: ActionRaiseLimit} }
@@ -223,14 +194,8 @@ func Redirect(clients, to string) Step {
 // Tell returns a step for a problem that only somebody else can end.
 func Tell(whom string) Step { return Step{Action: ActionTell, Target: whom} }
 
-// Throttle returns a step that makes a client write less.
-func Throttle(client string) Step { return Step{Action: ActionThrottle, Target: client} }
-
 // Wait returns a step for a problem that ends by itself.
 func Wait(until string) Step { return Step{Action: ActionWait, Target: until} }
-
-// Follow returns a step that points to the condition which causes this one.
-func Follow[Name ~string](cause Name) Step { return Step{Action: ActionFollow, Target: string(cause)} }
 
 // Quote returns the plan for the released fields of a condition: its text, and its command for a client.
 func Quote(text string, command []string) Plan {

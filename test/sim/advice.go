@@ -211,7 +211,7 @@ func (e *episode) givesUpBackup(way remedy.Way) bool {
 		accepts := slices.ContainsFunc(step.Words, func(word string) bool {
 			return word == "accept" || word == "--accept-loss" || word == "--empty"
 		})
-		creates := step.Action == remedy.ActionCreate || strings.Contains(step.Words.String(), "mkdir") || strings.Contains(step.Words.String(), "install -d")
+		creates := strings.Contains(step.Words.String(), "mkdir") || strings.Contains(step.Words.String(), "install -d")
 		return accepts || creates || step.Action == remedy.ActionMoveAway && strings.HasPrefix(step.Target, e.place())
 	})
 }

@@ -1,6 +1,7 @@
 package picture
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/keelson-io/keelson/server/condition"
@@ -8,35 +9,43 @@ import (
 	"github.com/keelson-io/keelson/server/remedy"
 )
 
-// A server makes its plans from what it sees itself, and the picture sees more. This file drops the ways that the picture shows to be
-// harmful. It never adds or changes one. A condition without a way still tells the operator what to find out.
+// A server makes its plans from what it sees itself, and the picture sees more. This file withholds the ways that the picture shows to be
+// harmful or useless. It never adds a step. A condition without a sure way still tells the operator what to find out.
 
 func (j *judge) dropHarmful() {
 	health.DropHarmful(j.Findings)
 	for i, c := range j.Findings {
-		if slices.ContainsFunc(c.Plan, j.startsBlindly) { // its other ways give that machine up
-			j.Findings[i].Plan = nil
-		} else {
-			j.Findings[i].Plan = c.Plan.Without(j.costsQuorum)
+		plan := c.Plan.Without(j.costsQuorum)
+		switch started := j.startedBy(plan); {
+		case len(started) == 0:
+		case j.isAnyStarting(), slices.ContainsFunc(started, func(m *Machine) bool { return m.State() >= Hangs }):
+			plan = nil // its author is only cut off from that server, and the other ways would give the server up
+		case !slices.ContainsFunc(started, (*Machine).mayBeStopped):
+			plan[0].If = cmp.Or(plan[0].If, "the machine is on, and its server is stopped")
 		}
+		j.Findings[i].Plan = plan
 	}
 }
 
-// startsBlindly reports whether a way begins by starting a server that may not be stopped. Its author is then only cut off from that server.
-// Any start is blind while a server is in its own start: that one may just have been restored, and the others have the old data.
-func (j *judge) startsBlindly(w remedy.Way) bool {
-	first := w.Steps[0]
-	return first.Action == remedy.ActionStart && slices.ContainsFunc(j.Machines, func(m *Machine) bool {
-		starting := m.Self != nil && m.Self.Waits != "" && !m.Self.Spare && len(m.Self.Conditions) == 0 && !j.hasLeader()
-		return starting || slices.Contains(first.Machines, m.Name) && !m.mayBeStopped()
+// startedBy returns the machines whose servers a plan starts as its first step.
+func (j *judge) startedBy(p remedy.Plan) []*Machine {
+	if len(p) == 0 || p[0].Steps[0].Action != remedy.ActionStart {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(j.Machines), func(m *Machine) bool { return !slices.Contains(p[0].Steps[0].Machines, m.Name) })
+}
+
+// isAnyStarting reports whether a server has not yet found out what it lacks. It may just have been restored, and a start of the others
+// would then bring the old data back.
+func (j *judge) isAnyStarting() bool {
+	return !j.hasLeader() && slices.ContainsFunc(j.Machines, func(m *Machine) bool {
+		return m.Self != nil && m.Self.Waits != "" && !m.Self.Spare && len(m.Self.Conditions) == 0
 	})
 }
 
-// mayBeStopped reports whether nothing speaks against that. A name without an address, or a stranger at the port, needs more than a start.
+// mayBeStopped reports whether a start could be enough. A machine whose server is stopped refuses connections, and is not silent.
 func (m *Machine) mayBeStopped() bool {
-	return m.Stopped != nil || m.State() <= Down && !m.anyObservation(func(s Observation) bool {
-		return slices.Contains([]Reach{NoName, NoDNS, Foreign}, s.forMachines().Reach)
-	})
+	return m.Stopped != nil || !m.anyObservation(func(s Observation) bool { return s.forMachines().Reach != "" && s.forMachines().Reach != Refused })
 }
 
 // costsQuorum reports whether a way that needs no choice would stop a voter that a working cluster cannot spare.

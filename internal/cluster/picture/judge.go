@@ -58,7 +58,7 @@ func (p *Picture) Judge() Verdict {
 // addOwnConditions adds what a machine without an overview says about itself, and what its next start would say.
 func (j *judge) addOwnConditions(m *Machine) {
 	var own []condition.Condition
-	if m.Overview == nil && m.Self != nil {
+	if m.Overview == nil && m.Self != nil && m.State() != Hangs { // the info file of a server that hangs is out of date
 		own = m.Self.Conditions
 	}
 	if !j.reports(m, condition.RestartUnsafe, condition.CertificateUnusable, condition.StorageFailing) { // the server knows its own files better
