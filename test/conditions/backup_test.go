@@ -237,8 +237,8 @@ func besideBackup(t *testing.T, flags ...string) situation {
 func TestServerWithoutTheOthersBackup(t *testing.T) {
 	t.Parallel()
 	s := besideBackup(t)
-	s.follow(condition.BackupNotShared)
-	s.ready().awaitStatus(status.sound)
+	s.awaitStatus(func(st status) bool { return st.has(condition.BackupNotShared) })
+	s.start(continuous(s.choices["DESTINATION"], s.Flags...)...).ready().awaitStatus(status.sound)
 }
 
 var _ = bringsAbout(condition.SeveralStores, anotherStore(0), anotherStore(2))
