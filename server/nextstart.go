@@ -61,7 +61,8 @@ func (h *Hosting) SettingsProof() condition.Proof {
 
 // filesOf returns the files that the settings name.
 func filesOf(o *config.Options) []string {
-	files := []string{o.InitialRootPasswordFile, o.BackupIdentityFile, o.BackupS3.CredentialsFile, o.BackupS3.CAFile, o.DatastorePasswordFile}
+	s3 := o.BucketAccess().S3
+	files := []string{o.InitialRootPasswordFile, o.BackupIdentityFile, s3.CredentialsFile, s3.CAFile, o.DatastorePasswordFile}
 	for option := range strings.SplitSeq(o.AuthToken, ",") {
 		if name, path, _ := strings.Cut(option, "="); name == "pub-key" || name == "priv-key" {
 			files = append(files, path)

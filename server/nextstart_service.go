@@ -70,7 +70,8 @@ func (n NextStart) readFiles() error {
 		return !filepath.IsAbs(path) || isPipe(path) || strings.HasPrefix(path, "/run/credentials/")
 	}
 	witnessAt, _ := o.WitnessDestination() // the options have been checked
-	if _, inS3 := destination.FirstS3(o.BackupDestination(), witnessAt); inS3 && o.BackupS3.CredentialsFile == "" || slices.ContainsFunc(filesOf(o), ofService) {
+	bucket, inS3 := destination.FirstS3(o.BackupDestination(), witnessAt)
+	if inS3 && bucket.Access().S3.CredentialsFile == "" || slices.ContainsFunc(filesOf(o), ofService) {
 		return nil
 	}
 	s := &setup{opts: *o, logger: slog.New(slog.DiscardHandler)}
