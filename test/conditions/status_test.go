@@ -57,9 +57,9 @@ func TestMembersDown(t *testing.T) {
 	s := all[0]
 	assert.Equal(t, len(s.awaitStatus(status.sound).Members), 3)
 	all[2].Kill()
-	s.wantScreen("Serving:  yes, with 2 of 3 servers", "Warning: n2 has been down since", "Start the server on n2", "Not well")
+	s.wantScreen("Serving:  yes, with 2 of 3 servers", "Warning: n0 and n1 cannot reach n2", "Start the server on n2", "Not well")
 	all[1].Kill()
-	s.wantScreen("Serving:  no", "n1 and n2", "(no_leader", "The store has")
+	s.wantScreen("Serving:  no", "cannot reach n1", "(no_leader", "The store has")
 	s.start().awaitStatus(lacksLeader)
 }
 
