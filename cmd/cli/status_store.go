@@ -341,7 +341,9 @@ func (s *storeStatus) String() string {
 	}
 	b.WriteString("\n")
 	for _, note := range s.Notes {
-		b.WriteString(human.Escape(note) + "\n")
+		if !slices.Contains(s.doubts, strings.TrimSuffix(note, ".")) { // the verdict has those
+			b.WriteString(human.Escape(note) + "\n")
+		}
 	}
 	return b.String() + s.verdict()
 }

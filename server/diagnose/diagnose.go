@@ -87,13 +87,13 @@ func (c Client) planFor(f pgclient.Fault) remedy.Plan {
 		return remedy.If("another database server is the primary", remedy.Set("datastore", "URL"), remedy.Restart()).
 			OrIf("the primary is lost for good", remedy.Execute("SELECT pg_promote()")).Losing("the writes that this standby has not received")
 	case pgclient.ReadOnly:
-		return remedy.Do(remedy.SetDatabase("default_transaction_read_only", "off"))
+		return remedy.If("the database is meant to take writes", remedy.SetDatabase("default_transaction_read_only", "off")) // it may be an old primary
 	case pgclient.DiskFull:
 		return remedy.Do(remedy.FreeSpace(remedy.Database).Noting("Postgres needs all of its own files, also those in pg_wal"))
 	case pgclient.NoDatabase, pgclient.NoTables:
 		return c.restore(f.Statement)
 	case pgclient.Locked:
-		return remedy.Do(execute.Noting("That rolls back the session's transaction"))
+		return remedy.If("that session's work may be rolled back", execute)
 	case pgclient.Unconfirmed:
 		alone := remedy.SetDatabase("synchronous_standby_names", "''").Noting("A failover of Postgres can then lose acknowledged writes")
 		return remedy.Do(remedy.StartOther("the synchronous standby of Postgres")).OrIf("that standby is lost, or the writes cannot wait", alone)

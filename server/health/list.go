@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/keelson-io/keelson/internal/protocol/usagepb"
 	"github.com/keelson-io/keelson/server/condition"
@@ -112,7 +110,12 @@ var failingDestination = []condition.Name{
 // what seems lost. No way creates a directory at any time, because a new one would hide that its share is not mounted.
 func DropHarmful(all []condition.Condition) {
 	for i, c := range all {
+		// The backup of a damaged store fails although its destination works, and a restore is then the cure.
+		damaged := c.Name == condition.Corrupt || c.Name == condition.DamagedValue
 		blind := slices.ContainsFunc(all, func(other condition.Condition) bool {
+			if damaged && other.Name == condition.BackupFailing {
+				return false
+			}
 			return slices.Contains(failingDestination, other.Name) && (other.Store == "" || other.Store == c.Store)
 		})
 		if blind {
@@ -123,20 +126,6 @@ func DropHarmful(all []condition.Condition) {
 			})
 		}
 	}
-}
-
-// Sentence returns the text or the remedy of a condition with a capital letter and a full stop. A program's name stays as it is, and so
-// does a first word that is no word of English, such as node2. A text must not begin with any other name of a member.
-func Sentence(text string) string {
-	word, _, _ := strings.Cut(text, " ")
-	switch {
-	case text == "":
-		return ""
-	case strings.HasPrefix(text, "keelson "), strings.HasPrefix(text, "kine"), strings.ContainsAny(word, "0123456789._/"):
-		return text + "."
-	}
-	first, size := utf8.DecodeRuneInString(text)
-	return string(unicode.ToUpper(first)) + text[size:] + "."
 }
 
 // PromiseMessages converts an answer for an overview.

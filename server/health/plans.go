@@ -61,7 +61,7 @@ func (s Setup) Rebuild(member *pb.Member) []remedy.Step {
 	for _, dir := range dirs {
 		steps = append(steps, remedy.MoveAway(dir).On(name))
 	}
-	return append(steps, remedy.StartEmpty().On(name))
+	return append(steps, remedy.Start().On(name))
 }
 
 // Reclaim returns a way that ends with keelson reclaim, after the given steps.

@@ -21,11 +21,9 @@ const (
 	ActionRenew    Action = "renew"
 	ActionPermit   Action = "permit"
 
-	ActionFreeSpace   Action = "free_space"
-	ActionRepairDisk  Action = "repair_disk"
-	ActionMount       Action = "mount"
-	ActionRemount     Action = "remount"
-	ActionRepairPlace Action = "repair_place"
+	ActionFreeSpace Action = "free_space"
+	ActionMount     Action = "mount"
+	ActionRemount   Action = "remount"
 
 	ActionOpen       Action = "open"
 	ActionSetClock   Action = "set_clock"
@@ -67,11 +65,9 @@ var actions = map[Action]action{
 	ActionRenew:    {true, "replace {target}{on} with {value}"},
 	ActionPermit:   {true, "let the server's user {value}{on}"},
 
-	ActionFreeSpace:   {true, "delete other files on the disk of {target}{on}, or enlarge that disk"},
-	ActionRepairDisk:  {true, "repair the disk of {target}{on}"},
-	ActionMount:       {true, "mount {value} at {target}{on}"},
-	ActionRemount:     {true, "mount the file system of {target} again{on}, for reading and writing"},
-	ActionRepairPlace: {true, "make {target} writable again{on}"},
+	ActionFreeSpace: {true, "delete other files on the disk of {target}{on}, or enlarge that disk"},
+	ActionMount:     {true, "mount {value} at {target}{on}"},
+	ActionRemount:   {true, "mount the file system of {target} again{on}, for reading and writing"},
 
 	ActionOpen:       {true, "allow connections from {value} to {target}{on}"},
 	ActionSetClock:   {true, "set the clock{on}"},
@@ -102,12 +98,6 @@ func Call(purpose string, words ...string) Step {
 
 // Start returns a step that starts a server of this store.
 func Start() Step { return Step{Action: ActionStart} }
-
-// StartEmpty is like Start, for a member that has no data by then, and copies it from the others.
-func StartEmpty() Step { return Step{Action: ActionStart, Value: Empty} }
-
-// Empty is the value of the step of StartEmpty.
-const Empty = "empty"
 
 // Stop returns a step that stops a server of this store.
 func Stop() Step { return Step{Action: ActionStop} }
@@ -142,17 +132,11 @@ func Renew(path, with string) Step {
 // FreeSpace returns a step that makes room on the disk of a path.
 func FreeSpace(path string) Step { return Step{Action: ActionFreeSpace, Target: path} }
 
-// RepairDisk returns a step for a disk that hangs, or returns errors.
-func RepairDisk(path string) Step { return Step{Action: ActionRepairDisk, Target: path} }
-
 // Mount returns a step that mounts something at a path, such as "the shared directory".
 func Mount(what, path string) Step { return Step{Action: ActionMount, Target: path, Value: what} }
 
 // Remount returns a step for a path whose mount is read-only or stale.
 func Remount(path string) Step { return Step{Action: ActionRemount, Target: path} }
-
-// RepairPlace returns a step for a directory or bucket that fails for an unknown cause. Package diagnose has the plans for known ones.
-func RepairPlace(name string) Step { return Step{Action: ActionRepairPlace, Target: name} }
 
 // Open returns a step that lets connections reach an address. from names those that are kept out.
 func Open(address, from string) Step { return Step{Action: ActionOpen, Target: address, Value: from} }

@@ -18,13 +18,12 @@ type Access string
 
 // The kinds of access.
 const (
-	ToRead    Access = "read"
-	ToWrite   Access = "read and write"
-	ToExecute Access = "read and execute"
+	ToRead  Access = "read"
+	ToWrite Access = "read and write"
 )
 
 // modes has the letters of chmod.
-var modes = map[Access]string{ToRead: "r", ToWrite: "rw", ToExecute: "rx"}
+var modes = map[Access]string{ToRead: "r", ToWrite: "rw"}
 
 // Inspect returns a step that shows the owner and the mode of each directory on the way to a path, and which part is missing.
 func Inspect(path string) Step {
@@ -40,8 +39,6 @@ func PermitFile(access Access, path string) Step {
 	}
 	stat, mode := info.Sys().(*syscall.Stat_t), modes[access]
 	switch {
-	case access == ToExecute:
-		step.Words = Words{"chmod", "a+" + mode, path}
 	case int(stat.Uid) == os.Geteuid():
 		step.Words = Words{"chmod", "u+" + mode, path}
 	case stat.Gid == 0, int(stat.Gid) == os.Getegid():

@@ -54,7 +54,7 @@ func TestPermitCanBePasted(t *testing.T) {
 		t.Fatal(err)
 	}
 	for want, step := range map[fs.FileMode]Step{
-		0o600: Permit(link, nil), 0o400: PermitFile(ToRead, file), 0o555: PermitFile(ToExecute, file),
+		0o600: Permit(link, nil), 0o400: PermitFile(ToRead, file),
 	} {
 		err := errors.Join(os.Chmod(file, 0), exec.Command("sh", "-c", step.Words.String()).Run())
 		if info, _ := os.Stat(file); err != nil || info.Mode() != want {

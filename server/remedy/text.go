@@ -177,11 +177,11 @@ func (p Plan) Screen(here string, wrap func(string) []string) (lines []string) {
 // programs has the names that are written in lower case even at the start of a sentence.
 var programs = []string{"keelson", "kine", "etcd", "etcdctl", "etcdutl", "systemd"}
 
-// Capital returns a sentence with a capital letter. The name of a program or of a file stays as it is.
+// Capital returns a sentence with a capital letter. The name of a program or of a file stays as it is, and so does one such as node2.
 func Capital(text string) string {
 	word, _, _ := strings.Cut(text, " ")
 	name := strings.TrimSuffix(strings.TrimRight(word, ",:."), "'s")
-	if text == "" || strings.ContainsAny(name, "/._") || slices.Contains(programs, name) {
+	if text == "" || strings.ContainsAny(name, "/._0123456789") || slices.Contains(programs, name) {
 		return text
 	}
 	first, size := utf8.DecodeRuneInString(text)

@@ -352,7 +352,7 @@ func (s *Store) databaseFails(err error) []condition.Condition {
 	cause, plan := s.opts.Storage.Diagnose(err)
 	switch d := s.diagnosis.Load(); {
 	case d != nil && !d.responds && !s.HasLeader():
-		cause, plan = d.cause, nil // no_leader has the plan
+		return nil // no_leader says so
 	case d != nil && d.cause != "":
 		cause, plan = d.cause, d.plan
 	}

@@ -103,7 +103,7 @@ func TestStatusRepairsChangedRow(t *testing.T) {
 		_, err := db.Query(t.Context(), "SELECT 1/count(*) FROM keelson.log WHERE position('precious' in value) > 0")
 		return err == nil
 	})
-	s.awaitStatus(status.sound)
+	s.awaitStatus(func(st status) bool { return st.has(condition.DataReplaced) && !st.has(condition.DamagedValue) })
 }
 
 var _ = bringsAbout(condition.StorageFailing, func(t *testing.T) situation {

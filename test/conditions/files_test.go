@@ -85,6 +85,5 @@ func checkHangs(t *testing.T) situation {
 	s.stop()
 	path := filepath.Join(s.DataDir, "member", "suspects")
 	assert.OK(t, syscall.Mkfifo(path, 0o600))
-	repair := operator.Only(t, s.DataDir, func() { assert.OK(t, os.WriteFile(path, nil, 0o600)) })
-	return situation{server: s.start().ready(), hands: operator.Hands{remedy.ActionRepairDisk: repair}}
+	return situation{server: s.start().ready(), byHand: func() { assert.OK(t, os.WriteFile(path, nil, 0o600)) }}
 }

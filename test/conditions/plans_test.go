@@ -123,6 +123,9 @@ func (s situation) everyHand() operator.Hands {
 	}
 	return operator.Hands{
 		remedy.ActionRun: func(step remedy.Step, _ string) {
+			if step.Connects { // a restart may have come before
+				s.ready()
+			}
 			words := slices.Clone(step.Words)
 			for i := range words {
 				words[i] = s.choose(words[i])

@@ -30,7 +30,7 @@ func keyDeleted(t *testing.T) situation {
 func strayNote(t *testing.T) situation {
 	s := serve(t)
 	assert.OK(t, os.WriteFile(datadir.Removed.In(s.DataDir), nil, 0o600))
-	return situation{server: s, hands: s.byHand()}
+	return situation{server: s, byHand: func() { assert.OK(t, os.Remove(datadir.Removed.In(s.DataDir))) }}
 }
 
 // typoInSettings lets the operator delete only the line that the condition names.

@@ -114,9 +114,9 @@ func TestPostgres(t *testing.T) {
 	s.awaitStatus(status.sound)
 	s.awaitStatus(func(st status) bool { return !st.Well && len(st.Members) == 2 }, "--endpoints", s.Endpoint+","+other.Endpoint)
 	assert.OK(t, db.Kill())
-	s.wantScreen("(no_leader", "Start the database")
+	s.wantScreen("Serving:  no (no_leader)", "refuses the", "pg_isready")
 	s.shows(condition.NoLeader)
-	s.wantInReport("Start the database", "--datastore=", "goroutine profile", `keelson_condition{name="no_leader"} 1`)
+	s.wantInReport("pg_isready", "--datastore=", "goroutine profile", `keelson_condition{name="no_leader"} 1`)
 	assert.OK(t, db.Restart(await.Context(t)))
 	s.awaitStatus(status.sound)
 }

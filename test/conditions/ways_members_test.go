@@ -144,7 +144,8 @@ var _ = followed(map[string]func(*testing.T){
 		all[0].put("before", 1)
 		all[2].stop()
 		all[2].startAs(all[2].Syntax, append(slices.Clone(all[2].Flags), "--election-timeout=50000", "--heartbeat-interval=5000")...).ready()
-		all[0].operate().takes(condition.NoFailover, "--election-timeout=1000 on n2")
+		all[0].awaitText(condition.NoFailover, "but 50s on n2")
+		all[2].startAs(all[2].Syntax, all[2].Flags[:len(all[2].Flags)-2]...).ready()
 		all[0].isWellWith("before")
 	},
 	"one member takes larger requests": func(t *testing.T) {

@@ -145,7 +145,7 @@ func (e *evidence) addConditions(all []condition.Condition) {
 		}
 		e.found = append(e.found, Finding{
 			Kind: cmp.Or(c.Name.Kind().InTop, string(c.Name)), Condition: c.Name, Severity: c.Severity(),
-			Text: oneLine(health.Sentence(c.Text)), Command: e.command("keelson", "status"),
+			Text: oneLine(remedy.Capital(c.Text) + "."), Command: e.command("keelson", "status"),
 		})
 	}
 }
