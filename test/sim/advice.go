@@ -47,8 +47,10 @@ type episode struct {
 	discarded mark
 	// deaf is set while a member may depose each leader.
 	deaf bool
-	// badDisk is set while a disk is full, fails or hangs.
-	badDisk bool
+	// stalled is set while a disk hangs.
+	stalled bool
+	// erratic is set while a disk fails only some writes. The store may then stop at any moment, whatever the operator does.
+	erratic bool
 }
 
 // onlyFollowAdvice is the run of a seed from firstAdviceSeed on. It never returns.
@@ -84,7 +86,7 @@ func (w *world) followAdvice() {
 
 // checkServing demands a write if the status says that the store serves.
 func (e *episode) checkServing(s status) {
-	if !s.keeps(condition.Serves) || e.excused(deafWithoutPreVote, e.deaf) || e.excused(relaxedServes, relaxed(e.plan) && e.badDisk) {
+	if !s.keeps(condition.Serves) || e.erratic || e.excused(deafWithoutPreVote, e.deaf) || e.excused(relaxedServes, relaxed(e.plan) && e.stalled) {
 		return
 	}
 	e.reach(pathServingAmidIll)
@@ -97,7 +99,10 @@ func (e *episode) watchOperator(o *blindOperator, s status) {
 	if !slices.ContainsFunc(steps, o.hasHand) {
 		return
 	}
-	committed := !e.excused(deafWithoutPreVote, e.deaf) && e.commitsSteadily()
+	endsServer := slices.ContainsFunc(steps, func(step remedy.Step) bool {
+		return step.Action == remedy.ActionStop || step.Action == remedy.ActionRestart
+	})
+	committed := (endsServer || !e.erratic) && !e.excused(deafWithoutPreVote, e.deaf) && e.commitsSteadily()
 	for _, step := range steps {
 		o.take(step)
 	}
@@ -206,12 +211,16 @@ func isOn(step remedy.Step, machine string) bool {
 // givesUpBackup reports whether a way accepts a loss that the backup might prevent, or begins the destination anew.
 // It reads the steps too, so a way that fails to name its loss does not pass.
 func (e *episode) givesUpBackup(way remedy.Way) bool {
-	losesWrites := slices.ContainsFunc([]string{"writes", "backup", "snapshot", "moment"}, func(word string) bool { return strings.Contains(way.Loses, word) })
-	return losesWrites || slices.ContainsFunc(way.Steps, func(step remedy.Step) bool {
+	losesBackedUp := slices.ContainsFunc([]string{"backup", "buried", "snapshot", "moment", "timeline"}, func(word string) bool {
+		return strings.Contains(way.Loses, word)
+	})
+	return losesBackedUp || slices.ContainsFunc(way.Steps, func(step remedy.Step) bool {
 		accepts := slices.ContainsFunc(step.Words, func(word string) bool {
 			return word == "accept" || word == "--accept-loss" || word == "--empty"
 		})
+		forces := step.Action == remedy.ActionSet && step.Target == "force-new-cluster" // it is a recovery that asks no backup
 		creates := strings.Contains(step.Words.String(), "mkdir") || strings.Contains(step.Words.String(), "install -d")
-		return accepts || creates || step.Action == remedy.ActionMoveAway && strings.HasPrefix(step.Target, e.place())
+		moves := step.Action == remedy.ActionMoveAway && strings.HasPrefix(step.Target, e.place())
+		return accepts || forces || creates || moves
 	})
 }

@@ -2,7 +2,9 @@ package sim
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"regexp"
@@ -11,7 +13,9 @@ import (
 
 	"github.com/keelson-io/keelson/internal/base/machine"
 	"github.com/keelson-io/keelson/internal/cluster/picture"
+	"github.com/keelson-io/keelson/internal/cluster/pki"
 	"github.com/keelson-io/keelson/internal/destination"
+	"github.com/keelson-io/keelson/internal/status/survey"
 	"github.com/keelson-io/keelson/server/condition"
 	"github.com/keelson-io/keelson/server/remedy"
 )
@@ -31,10 +35,10 @@ func (o *blindOperator) ask() (s status) {
 		if o.at == nil {
 			s, _ = o.status() // a status without an answer may have advice too
 		} else if s, _ = parseStatus(o.runOn(o.at, "status", "-w", "json")); s.Error != "" {
-			o.addWaiting(&s)
+			s = o.askHere()
 		}
 		o.tell("$ keelson status on %s: %s", o.where(), s.shownAdvice())
-		if s.Error == "" || len(s.Conditions) > 0 {
+		if s.keeps(condition.Serves) || len(s.Conditions) > 0 {
 			break
 		}
 	}
@@ -48,22 +52,42 @@ func (o *blindOperator) where() string {
 	return o.at.name
 }
 
-// addWaiting stands in for the server info file, from which the command learns of a server without a client port.
-// A simulated machine has no /proc.
-func (o *blindOperator) addWaiting(s *status) {
-	l := o.at.running()
-	if l == nil || l.ready.Load() || l.list.Load() == nil {
-		return
+// askHere returns the status of a machine whose server does not answer at a client port. The real command learns about that server from
+// /proc and from systemd, which a simulated machine lacks.
+func (o *blindOperator) askHere() (s status) {
+	n := o.at
+	here := &picture.Here{Name: n.name, Site: remedy.Site{Name: n.name, Alike: n.invited}}
+	if l := n.running(); l != nil {
+		here.Self = new(picture.Self)
+		if list := l.list.Load(); list != nil {
+			here.Self.Conditions = list.All()
+		}
+		if !l.ready.Load() {
+			here.Self.Waits = "it has no client port"
+		}
 	}
-	self := &picture.Self{Waits: "it has no client port", Conditions: l.list.Load().All()}
-	verdict := picture.Compose(picture.Evidence{Now: o.at.clock.Now(), Here: &picture.Here{Name: o.at.name, Self: self}}).Judge()
-	findings, err := json.Marshal(verdict.Findings)
-	o.must(err)
-	o.logf("the info file of %s leads to: %s", o.at, findings)
-	s.Conditions = nil
-	if o.must(json.Unmarshal(findings, &s.Conditions)); len(s.Conditions) > 0 {
+	_ = n.shell(func(on machine.Machine, pkiDir string) error { // a crash meanwhile leaves the answers that have come
+		e := survey.Begin(on)
+		e.Here = here
+		if n.invited {
+			if dir, err := pki.Open(pkiDir, on); err == nil {
+				survey.AsMachine(context.Background(), e, dir, survey.Patience)
+			}
+		}
+		verdict := picture.Compose(*e).Judge()
+		findings, err := json.Marshal(verdict.Findings)
+		o.must(errors.Join(err, json.Unmarshal(findings, &s.Conditions)))
+		o.logf("without the client port of %s the findings are: %s", n, findings)
+		s.Promises = []promise{{Name: condition.Serves, State: verdict.Promises[condition.Serves].State}}
+		for _, answer := range e.Overviews {
+			s.Members = append(s.Members, statusMember{Name: answer.GetResponder().GetName(), Revision: answer.Revision})
+		}
+		return nil
+	})
+	if len(s.Conditions) > 0 {
 		o.reach(pathAskedWaiting)
 	}
+	return s
 }
 
 // shownSteps returns the steps on the screen, from top to bottom.
@@ -80,7 +104,7 @@ func (s status) shownSteps() (steps []remedy.Step) {
 func (s status) shownAdvice() string {
 	shown := []string{"serving is " + string(s.promise(condition.Serves).State)}
 	for _, c := range s.Conditions {
-		if way, ok := c.Plan.Sure(); ok {
+		if way, ok := c.Plan.Sure(); ok && way.Steps[0].Action != remedy.ActionQuote {
 			shown = append(shown, fmt.Sprintf("%s %q", c.Name, remedy.Plan{way}.String()))
 		} else {
 			shown = append(shown, string(c.Name))

@@ -26,9 +26,9 @@ var troubles = []trouble{
 	{"a machine behind a firewall", func(w *world) bool { return w.size.Load() > 2 }, (*episode).wallIn},
 	{"a cut in one direction", hasPeers, (*episode).cutOneWay},
 	{"a cut between two members", hasPeers, lasts((*world).cutLink)},
-	{"a disk without room", hasDisks, spoilsDisk((*world).fillDisk)},
-	{"a disk with errors", hasDisks, spoilsDisk((*world).failDisk)},
-	{"a disk that hangs", hasDisks, spoilsDisk((*world).stallDisk)},
+	{"a disk without room", hasDisks, erratic((*world).fillDisk)},
+	{"a disk with errors", hasDisks, erratic((*world).failDisk)},
+	{"a disk that hangs", hasDisks, (*episode).stallDisk},
 	{"one machine misses the place", hasPlace, lasts((*world).cutFromPlace)},
 	{"the place hangs", hasPlace, (*episode).cutAllFromPlace},
 	{"the place is gone", hasPlace, (*episode).takePlaceAway},
@@ -54,9 +54,10 @@ func lasts(begin func(*world, *node) func()) func(*episode, *node) func() {
 	return func(e *episode, n *node) func() { return begin(e.world, n) }
 }
 
-func spoilsDisk(begin func(*world, *node) func()) func(*episode, *node) func() {
+// erratic is like lasts, for a fault that lets some writes pass.
+func erratic(begin func(*world, *node) func()) func(*episode, *node) func() {
 	return func(e *episode, n *node) func() {
-		e.badDisk = true
+		e.erratic = true
 		return begin(e.world, n)
 	}
 }
@@ -94,6 +95,11 @@ func (e *episode) stopServer(n *node) func() {
 // wallIn cuts a machine off from all others, and from the clients. In a pair it might take over, and serve nobody.
 func (e *episode) wallIn(n *node) func() {
 	return ends{e.isolate(n), e.cut(n.host, e.net.Host(clientHost))}.all
+}
+
+func (e *episode) stallDisk(n *node) func() {
+	e.stalled = true
+	return e.world.stallDisk(n)
 }
 
 func (e *episode) cutOneWay(n *node) func() {
@@ -156,6 +162,8 @@ func (e *episode) restoreOne(n *node) func() {
 	others := without(e.servers(), n)
 	each(others, func(other *node) { other.admitted.Store(false) })
 	e.restoreOn(n, fmt.Sprint("--to=", kept.revision), "--alone")
+	slow := e.slowDisk(n) // the operator may then ask within the start
+	time.AfterFunc(e.dice.upTo(20*time.Second), slow)
 	n.enable()
 	return func() {
 		e.checkHistory()

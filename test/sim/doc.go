@@ -64,8 +64,8 @@
 //     The operator calls the RPC, and not keelson cutover.
 //   - No SQL runs, so the driver for Postgres is left to its own tests and to make test-shared. Nothing is restored into a shared log,
 //     and its operator calls loss.Accept, and not keelson datastore accept.
-//   - The operator of advice.go runs only keelson's own commands, and has no systemd. It gets no advice from a machine whose server is
-//     stopped. For a server without a client port it judges that server's conditions alone, and does not ask the others with a machine's key.
+//   - The operator of advice.go runs only keelson's own commands, and has no systemd. If its machine's server has no client port, it
+//     composes the picture itself, without what the next start would find.
 //   - A host has its stores in a directory, and a true clock. Nobody uses its socket.
 //   - A failover within an era does not change Log.Home, so no start raises the revision there.
 //   - The member that returns to empty founders has published its URLs, and has stopped cleanly. Otherwise the founders may not notice it,
