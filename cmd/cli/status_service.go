@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"github.com/keelson-io/keelson/cmd/cli/command"
 	"github.com/keelson-io/keelson/cmd/cli/installed"
@@ -20,7 +19,9 @@ func absence(ctx context.Context, p *command.Program, usual string) string {
 	switch s := installed.FindService(ctx, p); {
 	case s == nil:
 	case s.IsNew():
-		return setUp
+		if m, err := resolve.For(p.Flags).Search(); err != nil || !m.HasOthers() {
+			return setUp
+		}
 	case s.PID != 0: // it runs where the command cannot reach it
 		if found := s.Obstacles(ctx, new(installed.Running)); len(found) > 0 {
 			return usual + "\nkeelson.service runs, but " + found[0].Text + ".\n" + found[0].Advice().At(remedy.Site{Service: serviceName}).String()
@@ -85,28 +86,15 @@ const setUp = `Keelson is not set up on this machine. To add it to a cluster, ru
 To create a new cluster, run:
   keelson init`
 
-// nextStart returns the obstacles for the picture. For a stopped server, each way ends with its start.
+// nextStart returns the obstacles for the picture.
 func nextStart(ctx context.Context, s *installed.Service, server *resolve.Server, site remedy.Site) (all []condition.Condition) {
 	var running *installed.Running
 	if server != nil {
 		running = &installed.Running{HasData: !server.Waits(), DataDir: server.Settings.DataDir, PKIDir: server.Settings.PKIDir}
 	}
 	for _, c := range s.Obstacles(ctx, running) {
-		plan := slices.Clone(c.Plan)
-		for i, way := range plan {
-			if running == nil && !setsUp(way) {
-				isRestart := func(s remedy.Step) bool { return s.Action == remedy.ActionRestart }
-				plan[i].Steps = append(slices.DeleteFunc(slices.Clone(way.Steps), isRestart), remedy.Start())
-			}
-		}
-		c.Plan = plan.At(site)
+		c.Plan = c.Plan.At(site)
 		all = append(all, c)
 	}
 	return all
-}
-
-// setsUp reports whether a way ends with a command that sets the machine up again. That starts the server itself.
-func setsUp(way remedy.Way) bool {
-	words := way.Steps[len(way.Steps)-1].Words
-	return len(words) > 1 && words[0] == "keelson" && slices.Contains([]string{"init", "join", "member"}, words[1])
 }

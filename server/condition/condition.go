@@ -72,7 +72,7 @@ func (c Condition) Advice() remedy.Plan {
 // Screen returns the advice and the manual's page, for a reader on the machine here. wrap breaks prose into lines, and may be nil.
 func (c Condition) Screen(here string, wrap func(string) []string) []string {
 	var more []string
-	if page := c.Name.Kind().Page; page != "" {
+	if page := c.Name.Kind().Page; page != "" && !strings.Contains(c.Advice().String(), "docs/") { // a step may name a closer one
 		more = append(more, "See "+page)
 	}
 	if _, sure := c.Plan.Sure(); !sure && len(c.Plan) > 0 {

@@ -292,7 +292,7 @@ var Kinds = []Kind{
 	{
 		Name: WitnessFailing, Severity: Warning, Breaks: []Promise{Failover},
 		Meaning: "A member of a two-member cluster cannot use its witness, the shared directory or bucket that decides a failover. It could not take over if the other member failed",
-		FindOut: "whether the witness's share is mounted, or its bucket responds. Do not create it anew",
+		FindOut: "whether the witness's share is mounted, or its bucket responds. Create it anew only if it is gone for good",
 		Page:    "docs/set-up/two-machines.md#the-witness",
 	},
 	{
@@ -310,7 +310,7 @@ var Kinds = []Kind{
 	{
 		Name: BackupFailing, Severity: Warning, OfStore: true, Breaks: []Promise{Restore}, InTop: "old_backup",
 		Meaning: "The last backup attempt failed, the backup cannot be marked as in use, a server could not continue the backup after a failover, or the backup has [revocations that this cluster did not make](../every-day/certificates.md#after-a-rollback-or-a-restore)",
-		FindOut: "whether the backup's disk or share is mounted, or its bucket responds. Do not create it anew",
+		FindOut: "whether the backup's disk or share is mounted, or its bucket responds. Create it anew only if it is gone for good",
 		Page:    "docs/every-day/backups.md#if-the-backup-fails",
 	},
 	{

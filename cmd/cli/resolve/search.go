@@ -168,6 +168,9 @@ func (m *Machine) Absence(instead string) string {
 	return "No server runs on this machine. Start it, or give --endpoints for one that is elsewhere."
 }
 
+// HasOthers reports whether a server runs on the machine that the command may not choose.
+func (m *Machine) HasOthers() bool { return len(m.passedOver) > 0 }
+
 // With returns the server that uses the store of these options, or nil. Several servers share a database, so the name counts there too.
 func (m *Machine) With(o *config.Options) *Server {
 	for _, s := range m.Servers {

@@ -12,8 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
@@ -118,32 +116,6 @@ func ResolvePath(path string) string {
 		return filepath.Join(ResolvePath(parent), filepath.Base(path))
 	}
 	return path
-}
-
-// resolving has the paths for which a call of ResolvePathBriefly still waits. So a share that hangs holds only one thread for each.
-var resolving sync.Map
-
-// ResolvePathBriefly is like Resolve, but returns the path as it is if the file system does not respond within a second.
-func ResolvePathBriefly(path string) string {
-	type attempt struct {
-		done     chan struct{}
-		resolved string
-	}
-	found, running := resolving.LoadOrStore(path, &attempt{done: make(chan struct{})})
-	a := found.(*attempt)
-	if !running {
-		go func() {
-			a.resolved = ResolvePath(path)
-			resolving.Delete(path)
-			close(a.done)
-		}()
-	}
-	select {
-	case <-a.done:
-		return a.resolved
-	case <-time.After(time.Second):
-		return filepath.Clean(path)
-	}
 }
 
 // NearestExisting returns an absolute path, or its nearest parent that is not missing.

@@ -173,6 +173,8 @@ func (j *judge) serving(e condition.Evidence, holding []condition.Condition) con
 	switch {
 	case e.State == condition.Kept && len(serving) < len(all):
 		e.Text = fmt.Sprintf("with %d of %d servers", len(serving), len(all))
+	case e.State == condition.Kept && len(j.Machines) == 1 && j.Machines[0].Local: // its own firewall lets these connections pass
+		e.Text = "as tested from its own machine"
 	case e.State == condition.Broken && len(unheard) > 0: // they may be serving behind a firewall
 		e.Text = "The command could not ask " + remedy.List(unheard)
 	case len(holding) > 0 && !slices.ContainsFunc(j.Machines, func(m *Machine) bool { return m.Stopped == nil }):
