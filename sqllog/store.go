@@ -237,7 +237,11 @@ const probeRoom = 64 << 10
 // Probe tests whether the log works again, by appending an entry that changes no data. If the last read failed, Probe also reads
 // an entry. If the log is read-only but can be read, the error is drivers.ErrReadOnly without ErrStorage.
 func (s *Store) Probe(ctx context.Context) error {
-	switch _, err := s.Do(ctx, &mvcc.Barrier{Room: probeRoom}, probeRoom); {
+	room := probeRoom
+	if errors.Is(s.Failure(), ErrTimeout) { // probes queue up behind a write that hangs, and large ones could then fill the quota
+		room = 0
+	}
+	switch _, err := s.Do(ctx, &mvcc.Barrier{Room: room}, room); {
 	case errors.Is(err, drivers.ErrNotLeader):
 		s.failure.Store(nil) // a follower does not append, so an old write error no longer matters
 	case err != nil && !errors.Is(err, drivers.ErrReadOnly):

@@ -164,7 +164,10 @@ func sumOf(answers map[string]condition.Answer) condition.Answer {
 		switch which := stores[e.State]; e.State {
 		case condition.Kept:
 			e.Text = fmt.Sprintf("for %d of %s", len(which), human.Count(len(names), "store"))
-		case condition.Broken: // the conditions name their stores
+		case condition.Broken:
+			if len(which) < len(names) {
+				e.Text = "That holds only for " + someOf(which)
+			}
 		default:
 			e.Text = answers[which[0]][p].Text
 			if len(which) < len(names) {

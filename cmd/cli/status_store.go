@@ -123,6 +123,8 @@ func (s *storeStatus) addMachine(m *picture.Machine) {
 		s.Notes = append(s.Notes, m.Name+" is a spare. It has no vote and no data, and gets both when the cluster needs another voter.")
 	case m.Self != nil && m.Self.Waits != "":
 		line.shown = string(picture.Waiting)
+	case m.Self != nil && m.State() == picture.Runs:
+		line.shown, line.Error = "running", cmp.Or(m.Error, "the server runs, but has not responded to this command")
 	case m.Stopped != nil:
 		line.shown, line.Error = "stopped", "the server is not running"
 	default:

@@ -300,7 +300,9 @@ func TestBackupHoldsEmptyServer(t *testing.T) {
 					s = begin(place)
 					time.Sleep(time.Minute)
 					s.Waits(t, reason)
-					s.Waits(t, "If you want an empty store")
+					if reason != "cannot be read" { // such a destination may hold a backup
+						s.Waits(t, "If you want an empty store")
+					}
 					_ = s.Stop()
 				}
 				assert.Equal(t, begin(t.TempDir()).Ready(t).Data.Index().Keys(), 0)

@@ -259,7 +259,7 @@ func (h *Host) place() string {
 func (h *Host) storage() string { return "the disk of " + h.place() }
 
 func (h *Host) diskFull() condition.Condition {
-	return condition.Condition{Name: condition.DiskFull, Text: h.storage() + " is full, so writes fail", Plan: remedy.Do(remedy.FreeSpace(h.place()))}
+	return condition.Condition{Name: condition.DiskFull, Text: h.storage() + " is full", Plan: remedy.Do(remedy.FreeSpace(h.place()))}
 }
 
 func (h *Host) checkDisk(context.Context) []condition.Condition {

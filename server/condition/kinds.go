@@ -147,7 +147,7 @@ func (n Name) Rank() int { return slices.IndexFunc(Kinds, func(k Kind) bool { re
 var Kinds = []Kind{
 	{
 		Name: DiskFull, Severity: Critical, Breaks: []Promise{Serves, Restart, Failover},
-		Meaning: "The disk is full, so writes fail",
+		Meaning: "The disk is full, so the server cannot save new data",
 		FindOut: "what fills the disk",
 		Page:    "docs/emergencies/full.md",
 	},
@@ -250,7 +250,7 @@ var Kinds = []Kind{
 	{
 		Name: NoLeader, Severity: Critical, OfStore: true, Breaks: []Promise{Serves, Failover},
 		Meaning: "The server has no leader, or cannot reach its Postgres database. Writes fail",
-		FindOut: "which machines run, and whether they can connect to each other",
+		FindOut: "which machines run and can connect to each other, or with Postgres what that error needs",
 		Page:    "docs/emergencies/no-leader.md",
 	},
 	{

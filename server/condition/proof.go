@@ -136,7 +136,7 @@ func (p Promise) Despite(e Evidence, holding []Condition) Evidence {
 
 // The code below gathers the evidence for the promises.
 //
-//   - A promise is broken only by a condition, which has the remedy. The absence of conditions keeps no promise.
+//   - A promise is broken only if a condition holds, which has the advice. The absence of conditions keeps no promise.
 //   - A promise is kept only if each of its proofs says so in a run that began after the question. A late proof makes it unknown.
 //   - A proof changes no revision. With Light effort it writes nothing, and makes no request that a bucket charges for.
 //   - After a condition, or a Full run without a result, a proof runs with Full effort until it succeeds. So a cheaper run ends no doubt.

@@ -154,10 +154,10 @@ func (s *Store) checkStorage(ctx context.Context) []condition.Condition {
 	switch {
 	case errors.Is(err, disk.ErrReserve):
 		place = s.fullestPlace()
-		return planned(condition.DiskFull, diskOf(place)+" is full, so writes fail", freeOrReclaim(place))
+		return planned(condition.DiskFull, diskOf(place)+" is full", freeOrReclaim(place))
 	case errors.Is(err, drivers.ErrNoSpace):
 		place = s.fullestPlace()
-		return planned(condition.DiskFull, diskOf(place)+" is full, so writes fail", freeSpace(place))
+		return planned(condition.DiskFull, diskOf(place)+" is full", freeSpace(place))
 	case err == nil, errors.Is(err, drivers.ErrDiverged) && s.opts.Conditions.Holds(condition.WritesLost):
 		return nil
 	case place == remedy.Database && s.opts.Storage.Diagnose != nil:

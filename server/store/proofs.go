@@ -70,7 +70,11 @@ func (s *Store) proveCommit(ctx context.Context, effort condition.Effort) condit
 	case ctx.Err() != nil: // no time is left for checkStorage
 		return brokenOrUnknown(s.checkHang(), "no commit was confirmed in time")
 	}
-	return brokenOrUnknown(s.checkStorage(ctx), "a request has failed: "+err.Error())
+	e := brokenOrUnknown(s.checkStorage(ctx), "a request has failed: "+err.Error())
+	if errors.Is(err, drivers.ErrDiverged) { // the server refuses all requests until the operator decides
+		e.State = condition.Broken
+	}
+	return e
 }
 
 // brokenOrUnknown returns the evidence of a failure that the conditions explain, if there are any.

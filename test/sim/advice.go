@@ -184,7 +184,9 @@ func (e *episode) checkPlans(s status) {
 			if name := s.startsRunning(way); name != "" {
 				e.fail(promiseHarmless, "%s has answered the status, but a way for %s starts it: %v", name, c.Name, remedy.Plan{way})
 			}
-			if e.unreadable && e.givesUpBackup(way) {
+			// These choices are between members. Their servers do not read the destination, so they cannot know that it fails.
+			betweenMembers := c.Name == condition.Superseded || c.Name == condition.DamagedMember || c.Name == condition.NoLeader && !e.plan.peers
+			if e.unreadable && e.givesUpBackup(way) && !e.excused(unknownDestination, betweenMembers && way.If != "") {
 				e.fail(promiseHarmless, "the destination cannot be read, but %s (%s) has the way: %v", c.Name, c.Text, remedy.Plan{way})
 			}
 		}

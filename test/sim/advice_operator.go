@@ -56,7 +56,7 @@ func (o *blindOperator) where() string {
 // /proc and from systemd, which a simulated machine lacks.
 func (o *blindOperator) askHere() (s status) {
 	n := o.at
-	here := &picture.Here{Name: n.name, Site: remedy.Site{Name: n.name, Alike: n.invited}}
+	here := &picture.Here{Name: n.name, Site: remedy.Site{Name: n.name, Alike: n.invited}, Alone: o.plan.shared || len(o.nodes) == 1}
 	if l := n.running(); l != nil {
 		here.Self = new(picture.Self)
 		if list := l.list.Load(); list != nil {

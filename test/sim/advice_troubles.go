@@ -28,8 +28,7 @@ var troubles = []trouble{
 	{"a cut between two members", hasPeers, lasts((*world).cutLink)},
 	{"a disk without room", hasDisks, erratic((*world).fillDisk)},
 	{"a disk with errors", hasDisks, erratic((*world).failDisk)},
-	// The server's own probes queue up in a long stall, and would then take several times a small quota.
-	{"a disk that hangs", func(w *world) bool { return hasDisks(w) && !w.plan.smallQuota }, (*episode).stallDisk},
+	{"a disk that hangs", hasDisks, (*episode).stallDisk},
 	{"one machine misses the place", hasPlace, lasts((*world).cutFromPlace)},
 	{"the place hangs", hasPlace, (*episode).cutAllFromPlace},
 	{"the place is gone", hasPlace, (*episode).takePlaceAway},

@@ -73,6 +73,8 @@ var (
 
 // These concern backups and old copies.
 var (
+	unknownDestination = allow("a member that does not serve offers a loss, and has not read the backup", "every-day/status.md",
+		"A member that does not serve may not have tested the backup, so check the backup before you take a way with a loss from the JSON.")
 	gapForRoom = allow("a gap in the backup, for room", "every-day/backups.md",
 		"If the store nears its quota or the disk is nearly full, the server discards these changes, which leaves a *gap* in the backup.")
 	twoFirstBases = allow("two leaders each upload a first base", "every-day/backups.md",

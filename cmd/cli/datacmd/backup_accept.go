@@ -47,7 +47,7 @@ condition buried_snapshot.
 --retire marks a whole store in the backup as no longer used, and clears the condition several_stores. A restore then uses that
 store only if you name it with --backup-store.
 
-When --lost or --retire is needed, 'keelson status' prints the full command.`,
+When --lost or --retire is needed, 'keelson status -w json' has the full command.`,
 	NewRunner: func() command.Runner { return new(backupAcceptCommand) },
 }
 

@@ -74,7 +74,7 @@ func (c comparer) findNewer(ctx context.Context, own cluster.DataExtent) (*peers
 		startRestoresIt := c.flags.RestoreIfEmpty && t == s.Timelines[0] && lacked == ""
 		if startRestoresIt && !c.member.Installation.Installed() {
 			// Such a restore needs all peers. The second way also works if a machine is lost.
-			plan = selfmanage.StartAnew(c.member.Peers()).Or(plan)
+			plan = selfmanage.StartAnew(c.member.Peers()).Noting("once all are running, they restore it").Or(plan)
 		}
 	}
 	found.Steps, found.Plan = plan.String(), plan.Encode()

@@ -111,14 +111,28 @@ func (j *judge) reportAbsent() {
 		found = j.Findings[i]
 	} else if len(absent) == 1 && j.isTroubled(absent[0]) { // its own finding says more
 		return
-	} else if j.hasLeader() || len(absent) == 1 && absent[0].Stopped != nil { // otherwise nobody knows whether their data is still wanted
-		found.Plan = remedy.Do(remedy.Start().On(found.Servers...)).At(j.site(absent[0]))
+	} else {
+		found.Plan = j.start(absent).At(j.site(absent[0]))
 	}
 	if m := absent[0]; m.State() == Hangs {
 		found.Plan = remedy.Do(remedy.Restart().On(m.Name)).At(j.site(m))
 	}
 	found.Text, found.Whole = strings.Join(seen, ". Also, "), true
 	j.Findings = append(slices.DeleteFunc(j.Findings, isAbsence), found)
+}
+
+// start returns the plan for machines that no server reports. Without a leader, nobody knows whether their data is still wanted.
+func (j *judge) start(absent []*Machine) remedy.Plan {
+	start := remedy.Start().On(j.names(func(m *Machine) bool { return slices.Contains(absent, m) })...)
+	if j.hasLeader() || slices.ContainsFunc(absent, func(m *Machine) bool { return m.Stopped != nil && m.Stopped.Alone }) {
+		return remedy.Do(start)
+	}
+	if j.isAnyStarting() {
+		return nil
+	}
+	const findOut = "Find out whether one of the machines was restored from a backup. If none was, start the servers. " +
+		"Otherwise start the restored one, and run the status there"
+	return remedy.Quote(findOut, nil).OrIf("no machine was restored", start)
 }
 
 // absence returns what was seen of a machine that is down or hangs. It returns "" for any other.

@@ -59,6 +59,8 @@ type Here struct {
 	Name string
 	// Self is set for a server that runs, and has given no overview.
 	Self *Self
+	// Alone is set if the settings of a stopped server name no other server with data of its own.
+	Alone bool
 	// Site and NextStart are for the package's service. NextStart has the reasons for which it would not start.
 	Site      remedy.Site
 	NextStart []condition.Condition
