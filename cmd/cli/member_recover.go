@@ -150,7 +150,7 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 	return p.Result(map[string]any{"changed": true},
 		"the member has accepted the request, and the recovery has begun. It becomes the only member, and raises the revision by 1,000,000,000.\n"+
 			"Make sure that the lost members are stopped. If only the network is cut, they may still take writes.\n"+
-			"Then run keelson status, which says how to bring back or replace the other members.\n"+
+			"Then bring back or replace the other members, as docs/emergencies/no-leader.md describes.\n"+
 			"If this data is from before a keelson member resize, run that command again")
 }
 

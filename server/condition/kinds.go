@@ -308,7 +308,7 @@ var Kinds = []Kind{
 		Page:    "docs/every-day/backups.md#if-the-disk-or-share-is-not-mounted",
 	},
 	{
-		Name: BackupFailing, Severity: Warning, OfStore: true, Breaks: []Promise{Restore}, InTop: "old_backup",
+		Name: BackupFailing, Severity: Warning, Breaks: []Promise{Restore}, InTop: "old_backup",
 		Meaning: "The last backup attempt failed, the backup cannot be marked as in use, a server could not continue the backup after a failover, or the backup has [revocations that this cluster did not make](../every-day/certificates.md#after-a-rollback-or-a-restore)",
 		FindOut: "whether the backup's disk or share is mounted, or its bucket responds. Create it anew only if it is gone for good",
 		Page:    "docs/every-day/backups.md#if-the-backup-fails",

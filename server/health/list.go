@@ -209,7 +209,7 @@ func evidenceIn(o *usagepb.OverviewResponse, p condition.Promise, servers int) c
 		return condition.Evidence{State: condition.NotShown, Text: responder(o) + " runs etcd, or a release of Keelson before 0.6"}
 	}
 	e := EvidenceOf(o.Promises[i])
-	if e.State == condition.NotKnown && servers > 1 {
+	if ofOne := e.State == condition.NotKnown || e.State == condition.NotSetUp && p == condition.Restart; ofOne && servers > 1 {
 		e.Text = "on " + responder(o) + ", " + e.Text
 	}
 	return e

@@ -244,9 +244,9 @@ func TestWaitingServer(t *testing.T) {
 	stop()
 
 	m.start(flags + "," + b + " --name b")
-	m.await("status --local", 1, "(wrong_volume", "belongs on a", "Not well")
+	m.await("status --local", 1, "(wrong_volume", "belongs to a", "Not well")
 	m.await("status --local -w json", 1, `"wrong_volume"`)
 	m.await("status --endpoints "+url, 1, "(wrong_volume")
 	m.await("status --local --report report.tar.gz", 1, "(wrong_volume", "Wrote report.tar.gz", "does not serve")
-	m.await("top --local", 1, "belongs on a")
+	m.await("top --local", 1, "belongs to a")
 }

@@ -110,7 +110,7 @@ func (s *Server) CurrentConditions(now time.Time) []condition.Condition {
 		seen[text] = true
 	}
 	if s.lacksPKIDir() {
-		add(condition.CertificateUnusable, s.Settings.PKIDir+" is gone", remedy.Do(remedy.PutBack(s.Settings.PKIDir)))
+		add(condition.CertificateUnusable, s.Settings.PKIDir+" is gone", remedy.Do(remedy.PutBack(s.Settings.PKIDir).Noting("Without a copy, see docs/every-day/certificates.md#problems-with-the-keys")))
 		return all
 	}
 	// One valid certificate is enough: after a rotation the old CA stays in the file.

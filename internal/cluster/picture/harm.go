@@ -21,7 +21,7 @@ func (j *judge) dropHarmful() {
 		case j.isAnyStarting(), slices.ContainsFunc(started, func(m *Machine) bool { return m.State() >= Hangs }):
 			plan = nil // its author is only cut off from that server, and the other ways would give the server up
 		case !slices.ContainsFunc(started, (*Machine).mayBeStopped):
-			plan[0].If = cmp.Or(plan[0].If, "the machine is on, and its server is stopped")
+			plan[0].If = cmp.Or(plan[0].If, "the machine is on, and nothing keeps its server from starting")
 		}
 		j.Findings[i].Plan = plan
 	}
@@ -45,7 +45,10 @@ func (j *judge) isAnyStarting() bool {
 
 // mayBeStopped reports whether a start could be enough. A machine whose server is stopped refuses connections, and is not silent.
 func (m *Machine) mayBeStopped() bool {
-	return m.Stopped != nil || !m.anyObservation(func(s Observation) bool { return s.forMachines().Reach != "" && s.forMachines().Reach != Refused })
+	if m.Stopped != nil {
+		return len(m.NextStart) == 0
+	}
+	return !m.anyObservation(func(s Observation) bool { return s.forMachines().Reach != "" && s.forMachines().Reach != Refused })
 }
 
 // costsQuorum reports whether a way that needs no choice would stop a voter that a working cluster cannot spare.

@@ -192,7 +192,10 @@ func (j *judge) serving(e condition.Evidence, holding []condition.Condition) con
 	case e.State == condition.Broken && len(unheard) > 0: // they may be serving behind a firewall
 		e.Text = "The command could not ask " + remedy.List(unheard)
 	case len(holding) > 0 && !slices.ContainsFunc(j.Machines, func(m *Machine) bool { return m.Stopped == nil }):
-		return condition.Weigh(condition.KeptUnless(holding...))
+		e = condition.Weigh(condition.KeptUnless(holding...))
+	}
+	if e.State == condition.Broken && len(j.Overviews) == 0 && len(j.Machines) == 1 { // it may have peers that the command cannot ask
+		e.Text = "That holds for " + j.Machines[0].Name + ", and the command knows no other server"
 	}
 	return e
 }

@@ -58,13 +58,13 @@ func recoverFiles(dir string, err error) remedy.Plan {
 		return remedy.Do(remedy.Permit(dir, err))
 	}
 	if damaged, ok := errors.AsType[*damagedKey](err); ok {
-		return remedy.Do(remedy.PutBack(damaged.path))
+		return putBack(damaged.path)
 	}
 	if err != nil && !exists(dir) {
-		return remedy.Do(remedy.PutBack(dir))
+		return putBack(dir)
 	}
 	if failed, ok := errors.AsType[*fs.PathError](err); ok && errors.Is(err, fs.ErrNotExist) {
-		return remedy.Do(remedy.PutBack(failed.Path))
+		return putBack(failed.Path)
 	}
 	return nil
 }
@@ -100,4 +100,9 @@ func settleForeignExcerpt(file string) remedy.Plan {
 	return remedy.If("a copy of this cluster uses the same destination",
 		remedy.StopOther("that copy"), remedy.MoveAway(file).Noting("the server notices that within five minutes"),
 	).OrIf("no such copy exists", remedy.Restart().Noting("the server then applies the file, which cannot be undone"))
+}
+
+// putBack returns the plan for a file of the keys that is lost or damaged.
+func putBack(path string) remedy.Plan {
+	return remedy.Do(remedy.PutBack(path).Noting("Without a copy, see docs/every-day/certificates.md#problems-with-the-keys"))
 }
