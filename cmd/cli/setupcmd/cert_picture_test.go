@@ -79,7 +79,7 @@ func spareIsWell(t *testing.T) {
 	}
 	b.stop()
 	v, away := a.awaitVerdict(condition.MemberAway)
-	assert.Equal(t, away.Text, "b is down")
+	contains(t, away.Text, "a cannot reach b at "+b.ForMachines())
 	assert.Equal(t, v.Promises.Well(), true)
 	operator.Follow(t, away.Name, away.Plan[0], starts(t, b))
 	a.awaitVerdict("")
@@ -99,7 +99,7 @@ func oneIsDown(t *testing.T) {
 	c.stop()
 	time.Sleep(time.Minute)
 	v, away := b.awaitVerdict(condition.MemberAway)
-	contains(t, away.Text, "c has been down since")
+	contains(t, away.Text, "a and b cannot reach c", "has been missing since")
 	assert.Equal(t, v.Promises[condition.Serves].State, condition.Kept)
 	assert.Equal(t, v.Promises[condition.Serves].Text, "with 2 of 3 servers")
 	contains(t, a.must(MemberEvict, "b", "--dry-run"), "c is down", "writes would stop")

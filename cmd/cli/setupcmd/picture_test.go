@@ -85,7 +85,7 @@ func TestStrangerAtAMembersAddress(t *testing.T) {
 			all[1].stop()
 			occupy(t, all[1].address)
 			await.Success(t, "the stranger to be named", func(context.Context) error {
-				if out := all[0].status().stdout; !strings.Contains(out, "in place of") || strings.Contains(out, "certificate_unusable") {
+				if out := all[0].status().stdout; !strings.Contains(out, "without the key") || strings.Contains(out, "certificate_unusable") {
 					return errors.New(out)
 				}
 				return nil

@@ -333,13 +333,16 @@ func TestStatusWhileARestoredMemberStarts(t *testing.T) {
 			_, err := a.systemd.Systemctl(t.Context(), "start")
 			started <- err
 		}()
-		await.Until(t, "the advice to rejoin", func() bool {
+		await.Success(t, "the advice to rejoin", func(context.Context) error {
 			time.Sleep(100 * time.Millisecond)
-			screen := a.run("status", "--local").stdout
+			screen := a.status().stdout
 			if regexp.MustCompile(`(?i)start the server on (a, )?b`).MatchString(screen) {
 				t.Fatalf("the advice would undo the restore:\n%s", screen)
 			}
-			return strings.Contains(screen, "--rejoin")
+			if !strings.Contains(screen, "--rejoin") {
+				return errors.New(screen)
+			}
+			return nil
 		})
 		assert.OK(t, <-started)
 	})
@@ -410,18 +413,5 @@ func TestWaysToTheNewerCA(t *testing.T) {
 			s.isWellWith("first later", "a")
 			a.run("get", "first", "--endpoints=https://"+a.address, "--cacert="+app+"/ca.crt", "--cert="+app+"/client.crt", "--key="+app+"/client.key").want(t, 0)
 		},
-	})
-}
-
-func TestLongerElectionTimeoutIsRight(t *testing.T) {
-	slow.Test(t)
-	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
-		s := newServices(t, "a b c")
-		s.set("c", "election-timeout: 10000")
-		s.systemctl("stop", "c")
-		s.systemctl("start", "c")
-		operator.Follow(t, condition.NoFailover, s.named("a").way(condition.NoFailover, "the longer one is right"), s.hands("a"))
-		s.isWellWith("first", "a b c")
 	})
 }

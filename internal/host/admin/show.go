@@ -113,6 +113,9 @@ func use(stats map[string]Stats, name string) *adminpb.StoreUse {
 	if !ok {
 		return nil
 	}
+	if st.BackupFailing && st.LastError == "" {
+		st.LastError = "the store's backup fails: see the host's log"
+	}
 	return &adminpb.StoreUse{
 		Loaded: st.Loaded, Connections: int64(st.Connections), Revision: st.Revision, Keys: st.Keys, Bytes: st.Bytes, Quota: st.Quota,
 		Alarms: st.Alarms, Requests: st.Requests, Writes: st.Writes, LastError: valid(st.LastError),
