@@ -123,6 +123,7 @@ func StoresDir(o config.Options) string { return filepath.Join(o.DataDir, datadi
 // Flags returns the options of one store. A plain server with them serves the same data, and writes the same backup.
 func (h *Hosting) Flags(t Tenant) config.Options {
 	o := h.opts
+	o.HostDir = o.DataDir
 	if o.Datastore == "" {
 		o.DataDir = filepath.Join(StoresDir(o), t.Location)
 	} else {

@@ -115,7 +115,7 @@ func (n NextStart) lostDisk(ctx context.Context) condition.Condition {
 	if len(o.BackupRecipients) > 0 && o.BackupIdentityFile == "" {
 		words = append(words, "--backup-identity-file=KEY_FILE")
 	}
-	restoring := remedy.Run("restore the backup with the same settings", remedy.Keelson(selfcheck.SetUpDir(o), words...)...).
+	restoring := remedy.Run("restore the backup, once lsblk -f has shown that the disk is not merely unmounted", remedy.Keelson(selfcheck.SetUpDir(o), words...)...).
 		Noting("Add --ca with your copy of " + config.PKISignerFile + ", or else each client needs a new certificate")
 	if len(others) == 0 {
 		c.Plan = remedy.Do(restoring)

@@ -70,11 +70,15 @@ func (d *Directory) checkMountIn(table disk.MountTable, empty bool) error {
 		return nil
 	}
 	own := d.ownPaths()
-	if point := d.wantedPoint(table, dir); point != "" && !slices.ContainsFunc(own, func(path string) bool { return disk.PathWithin(path, point) }) {
+	// The server runs, so a disk that has its own files is there.
+	hasOwn := func(point string) bool {
+		return slices.ContainsFunc(own, func(path string) bool { return disk.PathWithin(path, point) })
+	}
+	if point := d.wantedPoint(table, dir); point != "" && !hasOwn(point) {
 		return &NotMountedError{Point: point, InFstab: true}
 	}
 	local := slices.ContainsFunc(own, func(path string) bool { return table.Of(path).Device == on.Device })
-	if was := d.rememberedPoint(); was != "" && disk.PathWithin(dir, was) {
+	if was := d.rememberedPoint(); was != "" && disk.PathWithin(dir, was) && !hasOwn(was) {
 		// One sign alone has harmless causes: the share may be mounted further up now, or the data may have moved to its disk. A container
 		// always has a mount at the point, which may show the bare folder of its host.
 		vanished := !disk.PathWithin(on.Point, was)
@@ -114,24 +118,25 @@ func (d *Directory) wantedPoint(table disk.MountTable, dir string) string {
 	return ""
 }
 
-// rememberedPoint returns "" if the note is missing, or is about another directory.
+// rememberedPoint returns "" if the note is missing, or is about another directory. The folders of a host's stores share the note of their parent.
 func (d *Directory) rememberedPoint() string {
 	text, _ := d.mount.seen.Load().(string)
 	if data, err := os.ReadFile(d.mount.note); err == nil {
 		text = string(data)
 	}
-	if point, ok := strings.CutPrefix(text, d.String()+"\n"); ok {
+	if dir, point, ok := strings.Cut(text, "\n"); ok && disk.PathWithin(filepath.Clean(d.String()), filepath.Clean(dir)) {
 		return strings.TrimSuffix(point, "\n")
 	}
 	return ""
 }
 
 func (d *Directory) rememberPoint(point string) {
-	switch text := d.String() + "\n" + point + "\n"; {
-	case d.rememberedPoint() == point:
-	case d.mount.note == "":
+	if d.rememberedPoint() == point {
+		return
+	}
+	if text := d.String() + "\n" + point + "\n"; d.mount.note == "" {
 		d.mount.seen.Store(text)
-	default:
+	} else {
 		_ = owner.WriteFile(d.mount.note, []byte(text), 0o600) // a new server has no directory yet, and the next check tries again
 	}
 }

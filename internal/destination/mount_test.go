@@ -47,6 +47,7 @@ func TestCheckMount(t *testing.T) {
 		{name: "unmounted above another disk", dir: "/m/b/c", before: root + "2 1 0:50 / /m/b rw", now: root + "2 1 8:17 / /m rw", empty: true, want: "/m/b"},
 		{name: "mounted further up", dir: "/m/b/c", before: root + "2 1 0:50 /b /m/b rw", now: root + "2 1 0:50 / /m rw"},
 		{name: "the data has moved to that disk", before: root + share, now: root + share + "2 1 0:50 /data /k/data rw"},
+		{name: "an emptied folder beside the data", dir: "/k/b", before: root + "2 1 8:17 / /k rw\n3 1 8:1 /d /k/data rw", now: root + "2 1 8:17 / /k rw", empty: true},
 		{name: "a container with the host's bare folder", before: overlay + share, now: overlay + "3 1 8:1 /mnt/k /k/b rw", empty: true, want: "/k/b"},
 		{name: "no table", before: root + share, empty: true},
 	} {
@@ -64,6 +65,15 @@ func TestCheckMount(t *testing.T) {
 		if got != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 		}
+	}
+
+	// A host's new store has never seen the share.
+	note, host, store := filepath.Join(t.TempDir(), "note"), NewWriteDir("/k/b"), NewWriteDir("/k/b/blue")
+	host.RememberMountIn(note)
+	store.RememberMountIn(note)
+	assert.OK(t, host.checkMountIn(table(root+share, ""), false))
+	if err := store.checkMountIn(table(root, ""), true); !errors.As(err, new(*NotMountedError)) {
+		t.Errorf("the folder of a new store gets %v", err)
 	}
 }
 

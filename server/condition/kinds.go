@@ -449,7 +449,7 @@ var Kinds = []Kind{
 		Name: BackupRival, Severity: Critical, Breaks: []Promise{Restore},
 		Meaning: "Another server runs a diverged copy of this store, and writes its backup to the same destination",
 		FindOut: "which other server writes to that destination, and which of the two has the right data",
-		Page:    "docs/emergencies/data-lost.md#buried-writes",
+		Page:    "docs/every-day/backups.md#if-two-servers-write-to-one-backup",
 	},
 	{
 		Name: BackupUnencrypted, Severity: Critical, Breaks: []Promise{Restore},

@@ -48,6 +48,8 @@ type Options struct {
 	origin *origin `json:"-"`
 	// Machine replaces the system's network and wall clock. It has no flag: only tests set it.
 	Machine machine.Machine `json:"-"`
+	// HostDir is the data directory of the host, if these are the options of one of its stores. It has no flag.
+	HostDir string `json:"-"`
 	// FromRevisionOne makes a store in memory begin at revision 1. It has no flag: it is for a store whose clients end with it.
 	FromRevisionOne bool `json:"-"`
 	// DataDir is where the server keeps its files; empty means "<name>.etcd" in the working directory.
@@ -293,8 +295,8 @@ func (o *Options) HasFiles() bool { return o.Datastore == "" }
 // The directory of --pki-dir comes first, because it outlasts the data.
 func (o *Options) MountNote(note datadir.File) string {
 	switch path := note.In(o.DataDir); {
-	case o.PKIDir != "":
-		return filepath.Join(o.PKIDir, filepath.Base(path))
+	case o.HostDir != "", o.PKIDir != "":
+		return filepath.Join(cmp.Or(o.HostDir, o.PKIDir), filepath.Base(path))
 	case o.HasFiles():
 		return path
 	}

@@ -14,14 +14,13 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/minio/minio-go/v7"
 
 	"github.com/keelson-io/keelson/drivers/postgres/pgclient"
+	"github.com/keelson-io/keelson/internal/base/owner"
 	"github.com/keelson-io/keelson/internal/destination"
 	"github.com/keelson-io/keelson/server/remedy"
 )
@@ -155,7 +154,9 @@ func directory(dir string, err error) remedy.Plan {
 	case errors.Is(err, syscall.ESTALE), errors.Is(err, syscall.ENOTCONN):
 		return remedy.Do(remedy.Remount(dir))
 	case errors.Is(err, fs.ErrPermission):
-		return unlessStuck(func() remedy.Plan { return refused(dir, err) })
+		// No step changes an owner. The directory may be a bare mount point, or may have the files of other programs and machines.
+		user := owner.Name(uint32(os.Geteuid()))
+		return remedy.Do(remedy.Inspect(dir).Noting("The user " + user + " must be able to read and write all of Keelson's files there. Check the mount before you change an owner"))
 	case errors.Is(err, destination.ErrNoDirectory), errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR), errors.Is(err, fs.ErrExist):
 		return lookAt(dir)
 	}
@@ -164,35 +165,4 @@ func directory(dir string, err error) remedy.Plan {
 
 func lookAt(dir string) remedy.Plan {
 	return remedy.Do(remedy.Inspect(dir).Noting("If it belongs on a disk or a share, check the mount before you create or change anything"))
-}
-
-// unlessStuck returns no plan if look takes long. A share may have begun to hang since its last error.
-func unlessStuck(look func() remedy.Plan) remedy.Plan {
-	found := make(chan remedy.Plan, 1)
-	go func() { found <- look() }()
-	select {
-	case plan := <-found:
-		return plan
-	case <-time.After(5 * time.Second):
-		return nil
-	}
-}
-
-// refused returns the plan for a permission that the server lacks.
-func refused(dir string, err error) remedy.Plan {
-	info, missing := os.Stat(dir)
-	if missing != nil {
-		return lookAt(dir)
-	}
-	stat := info.Sys().(*syscall.Stat_t)
-	entries, unread := os.ReadDir(dir)
-	hasBackup := slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == "continuous" || strings.HasPrefix(e.Name(), "keelson-") })
-	hasFolders := unread != nil && stat.Nlink > 2 // each folder links to its parent
-	switch {
-	case !hasBackup && !hasFolders: // it may be a bare mount point, in which the server must not begin a backup
-		return lookAt(dir)
-	case stat.Uid != 0 && int(stat.Uid) != os.Geteuid(): // a new owner could lock out the other machines
-		return remedy.Do(remedy.Inspect(dir).Noting("Machines that share a directory need the same user ID for the server"))
-	}
-	return remedy.Do(remedy.Permit(dir, err))
 }

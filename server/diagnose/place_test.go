@@ -46,16 +46,11 @@ func TestPlace(t *testing.T) {
 	}
 }
 
-// A bare mount point belongs to root. If the server got it, the backup would begin again on the local disk.
-func TestOnlyABackupGetsANewOwner(t *testing.T) {
+// The directory may be a bare mount point, or may have the files of others.
+func TestNoPlaceGetsANewOwner(t *testing.T) {
 	dir := t.TempDir()
-	command := func(dir string) string { return Place(dir, syscall.EACCES).Steps()[0].Words.String() }
-	assert.Equal(t, command(dir), "namei -l "+dir)
-	assert.Equal(t, command(dir+"/keelson"), "namei -l "+dir+"/keelson")
-	assert.OK(t, os.Mkdir(dir+"/photos", 0o700))
-	assert.Equal(t, command(dir), "namei -l "+dir)
 	assert.OK(t, os.Mkdir(dir+"/continuous", 0o700))
-	if got := command(dir); !strings.Contains(got, "chown -R") {
-		t.Errorf("got %s", got)
-	}
+	steps := Place(dir, syscall.EACCES).Steps()
+	assert.Equal(t, len(steps), 1)
+	assert.Equal(t, steps[0].Words.String(), "namei -l "+dir)
 }

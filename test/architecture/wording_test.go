@@ -48,7 +48,8 @@ func TestNoDecisionByWording(t *testing.T) {
 		"server/peer/healthlog.go":        "the words of gRPC",
 		"cmd/cli/run.go":                  "the words of package flag",
 		"drivers/postgres/log.go":         "the words of pgx",
-		"server/health/plans.go":          "finds known paths, whatever the words around them",
+		"server/start/start.go":           "cuts the advice from its own errors, and decides nothing",
+		"server/health/files.go":          "finds known paths, whatever the words around them",
 	}
 	positions, packages := token.NewFileSet(), map[string][]*ast.File{}
 	eachFile(t, func(path, text string) {

@@ -125,7 +125,7 @@ func (c *initCommand) Run(ctx context.Context, p *command.Program, _ []string) (
 		return command.UsageError("--empty needs --ca, or a machine that is set up")
 	}
 	plan, write := c.plan, c.write
-	if c.earlier.lost {
+	if c.earlier.lost || c.onlyRestores && c.earlier.finished { // the second is a repetition after a start that has failed
 		plan, write = c.keepSettings, c.writeLostFiles
 	}
 	if err := plan(ctx); err != nil {

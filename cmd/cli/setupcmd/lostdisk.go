@@ -27,8 +27,12 @@ func (c *initCommand) keepSettings(ctx context.Context) (err error) {
 	}
 	o := &c.opts
 	if o.PKIDir != c.place.PKIDir || !o.HasFiles() || !filepath.IsAbs(o.DataDir) || o.StandbyOf != "" {
+		if c.earlier.finished {
+			return c.plan(ctx)
+		}
 		return c.refuseWithoutKeys(ctx)
 	}
+	c.keepsSettings = true
 	c.place.DataDir = o.DataDir
 	if err := installed.CheckLinks(o.DataDir, o.WALDir); err != nil {
 		return err

@@ -63,7 +63,10 @@ func TestOnlyDiskHasDied(t *testing.T) {
 	assert.OK(t, os.Rename(backup+".away", backup))
 
 	a.run("status", "--local", "-w", "json").want(t, 1, "storage_failing", `"critical"`)
-	a.paste(a.run("status").want(t, 1, "no keys in").stdout).want(t, 0, "new CA", "All is well")
+	advice := a.run("status").want(t, 1, "no keys in").stdout
+	a.unchanged(func() output { return a.paste(advice, "--dry-run") }).want(t, 0, "would stay as they are")
+	a.paste(advice).want(t, 0, "new CA", "All is well")
+	a.paste(advice).want(t, 0, "All is well") // as after a start that has failed
 	a.wantGreeting()
 	assert.Equal(t, read(t, a.settings+"/keelson.yaml"), settings)
 }

@@ -65,6 +65,8 @@ func (m *machineFlags) define(f *command.Flags, usualAddress string) {
 
 // setup is one run of init or join.
 type setup struct {
+	// keepsSettings is set if the run takes keelson.yaml as it is.
+	keepsSettings bool
 	machineFlags
 	p     *command.Program
 	tools Tools

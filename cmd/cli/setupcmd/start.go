@@ -53,6 +53,9 @@ func (s *setup) result() result {
 		Changed: !s.dryRun && !s.earlier.finished, Name: s.self.Name, ClientURL: s.self.ClientURL, PeerURL: s.self.PeerURL,
 		ConfigFile: s.place.ConfigFile, Settings: s.file.text(s.place.SettingsDir),
 	}
+	if s.keepsSettings { // an edited file may have a secret
+		r.Settings = ""
+	}
 	if !s.place.UnderSystemd {
 		r.StartCommand = s.place.StartCommand()
 	}
@@ -62,6 +65,9 @@ func (s *setup) result() result {
 // preview ends a dry run.
 func (s *setup) preview(r result, outlook string) error {
 	lead := "The checks have passed. This would be written to "
+	if s.keepsSettings {
+		return s.p.Result(r, "The checks have passed. The settings in "+s.place.ConfigFile+" would stay as they are.\n"+outlook+"Nothing was changed.")
+	}
 	if s.earlier.finished {
 		lead = "This machine is set up already, with these settings in "
 	}

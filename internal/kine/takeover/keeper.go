@@ -529,7 +529,7 @@ func (k *Keeper) notCurrent(err error) condition.Condition {
 	case full:
 		c.Plan = remedy.Do(remedy.FreeSpace(s.File))
 	case kinetable.IsDenied(err):
-		c.Plan = remedy.Do(remedy.Permit(filepath.Dir(s.File), err))
+		c.Plan = remedy.Do(remedy.Inspect(s.File).Noting("The server must be able to write that file and its directory"))
 	}
 	return c
 }
