@@ -113,7 +113,7 @@ func (o *memberRecoverCommand) Define(f *command.Flags) {
 	o.memberOrder.Define(f)
 }
 
-const recoveryEffect = "This would make it the only member, and raise the revision by 1,000,000,000. Writes that it lacks would be lost."
+const recoveryEffect = "This would make it the only member, and raise the revision by at least 1,000,000,000. Writes that it lacks would be lost."
 
 // confirm asks on a terminal. It returns the server's refusal without a question.
 func (o *memberRecoverCommand) confirm(ctx context.Context, p *command.Program, order datadir.Order) error {
@@ -148,7 +148,7 @@ func (o *memberRecoverCommand) Run(ctx context.Context, p *command.Program, _ []
 		return err
 	}
 	return p.Result(map[string]any{"changed": true},
-		"the member has accepted the request, and the recovery has begun. It becomes the only member, and raises the revision by 1,000,000,000.\n"+
+		"the member has accepted the request, and the recovery has begun. It becomes the only member, and raises the revision by at least 1,000,000,000.\n"+
 			"Make sure that the lost members are stopped. If only the network is cut, they may still take writes.\n"+
 			"Then bring back or replace the other members, as docs/emergencies/no-leader.md describes.\n"+
 			"If this data is from before a keelson member resize, run that command again")

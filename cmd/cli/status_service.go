@@ -86,7 +86,9 @@ func pkiDirOf(s *installed.Service) string {
 }
 
 // setUp is what the status says of a new package.
-const setUp = `Keelson is not set up on this machine. To add it to a cluster, run this on a member, and follow its output:
+const setUp = `No server runs on this machine, and the package's keelson.service has never been set up.
+If you have started a server in another way, as with keelson kine or a unit of your own, read the log of that server.
+Otherwise, to add this machine to a cluster, run this on a member, and follow its output:
   keelson member invite
 To create a new cluster, run:
   keelson init`

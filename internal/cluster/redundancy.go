@@ -25,7 +25,7 @@ func (c *Cluster) Unprotected() string {
 	case size == 1:
 		return "it has one voting member"
 	case size == 2 && !c.witnessed:
-		return "two members need --witness"
+		return "it has two voting members, and no witness"
 	}
 	return ""
 }

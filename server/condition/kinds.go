@@ -166,7 +166,7 @@ var Kinds = []Kind{
 	{
 		Name: StorageFailing, Severity: Critical, Breaks: []Promise{Restart, Failover},
 		Meaning: "The disk or the database returns errors or hangs, or a data file was deleted, replaced or overwritten",
-		FindOut: "what the kernel's log or the database's log says, and whether a missing file still exists elsewhere. Do not restart the server before that",
+		FindOut: "what causes that error. If a file is gone, do not restart the server before you know where its data is",
 		Page:    "docs/emergencies/damaged.md#if-the-disk-fails",
 	},
 	{
@@ -250,7 +250,7 @@ var Kinds = []Kind{
 	{
 		Name: NoLeader, Severity: Critical, OfStore: true, Breaks: []Promise{Serves, Failover},
 		Meaning: "The server has no leader, or cannot reach its Postgres database. Writes fail",
-		FindOut: "which machines run and can connect to each other, or with Postgres what that error needs",
+		FindOut: "which machines run, and whether they can connect to each other",
 		Page:    "docs/emergencies/no-leader.md",
 	},
 	{

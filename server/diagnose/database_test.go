@@ -80,7 +80,7 @@ func TestDatabase(t *testing.T) {
 				await.Success(t, "the cure", obstacle)
 				return
 			}
-			operator.Follow(t, "storage_failing", plan[0], operator.Hands{
+			operator.Follow(t, "storage_failing", plan.Without(func(w remedy.Way) bool { return w.Steps[0].Action == remedy.ActionQuote })[0], operator.Hands{
 				remedy.ActionExecute:     func(s remedy.Step, _ string) { admin(t, c.in, s.Target) },
 				remedy.ActionSetDatabase: func(s remedy.Step, _ string) { assert.OK(t, db.Set(t.Context(), s.Target, s.Value)) },
 				remedy.ActionCorrect:     func(s remedy.Step, _ string) { assert.OK(t, os.WriteFile(s.Target, []byte("new"), 0o600)) },

@@ -86,18 +86,23 @@ func (c Client) planFor(f pgclient.Fault) remedy.Plan {
 		return remedy.If("another database server is the primary", remedy.Set("datastore", "URL"), remedy.Restart()).
 			OrIf("the primary is lost for good", remedy.Execute("SELECT pg_promote()")).Losing("the writes that this standby has not received")
 	case pgclient.ReadOnly:
-		return remedy.If("the database is meant to take writes", remedy.SetDatabase("default_transaction_read_only", "off")) // it may be an old primary
+		return onlyIf("the database is meant to take writes", remedy.SetDatabase("default_transaction_read_only", "off")) // it may be an old primary
 	case pgclient.DiskFull:
 		return remedy.Do(remedy.FreeSpace(remedy.Database).Noting("Postgres needs all of its own files, also those in pg_wal"))
 	case pgclient.NoDatabase, pgclient.NoTables:
 		return c.restore(f.Statement)
 	case pgclient.Locked:
-		return remedy.If("that session's work may be rolled back", execute)
+		return onlyIf("that session's work may be rolled back", execute)
 	case pgclient.Unconfirmed:
 		alone := remedy.SetDatabase("synchronous_standby_names", "''").Noting("A failover of Postgres can then lose acknowledged writes")
 		return remedy.Do(remedy.StartOther("the synchronous standby of Postgres")).OrIf("that standby is lost, or the writes cannot wait", alone)
 	}
 	return nil
+}
+
+// onlyIf returns the plan for a step that the operator must weigh. Its first way says so, because the catalog's advice is about disks.
+func onlyIf(clause string, step remedy.Step) remedy.Plan {
+	return remedy.Quote("Find out whether "+clause+". "+remedy.If("so", step).String(), nil).OrIf(clause, step)
 }
 
 // restore returns the plan for a database or tables that are missing. The statement prepares the database for a restore, and may be "".
@@ -129,7 +134,7 @@ func bucket(name string, err error) remedy.Plan {
 	switch refusal, _ := errors.AsType[minio.ErrorResponse](err); {
 	case errors.Is(err, destination.ErrNoCredentials), refusal.Code == "InvalidAccessKeyId", refusal.Code == "SignatureDoesNotMatch",
 		refusal.Code == "ExpiredToken", refusal.Code == "InvalidToken":
-		return remedy.Do(remedy.Correct("the credentials for " + name).Noting("New variables take effect only after a restart of the server"))
+		return remedy.Do(remedy.Correct("the credentials for " + name).Noting("keelson init has put them into s3-credentials, beside keelson.yaml. Only new variables need a restart"))
 	case refusal.StatusCode == http.StatusInsufficientStorage, strings.Contains(refusal.Code, "QuotaExceeded"):
 		return remedy.Do(remedy.FreeSpace(name).On(s3Server))
 	case refusal.Code == "AccessDenied":

@@ -370,6 +370,9 @@ func (s *Store) whyNoLeader() (seen string, _ remedy.Plan) {
 	case d.responds:
 		return "the database runs, but the server cannot read the store's tables", nil
 	default:
+		if d.plan == nil { // the catalog's advice is for a cluster
+			return d.cause, remedy.Quote("Find out what has changed in the database. See docs/set-up/postgres.md#connect-to-the-database", nil)
+		}
 		return d.cause, d.plan
 	}
 }

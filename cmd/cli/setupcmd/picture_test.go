@@ -99,7 +99,7 @@ func TestStatusOfAStoppedService(t *testing.T) {
 	t.Parallel()
 	a := withPackage(t, "a")
 	a.prepare = func(p *command.Program) { p.Proc = t.TempDir() } // the servers of other tests share this process
-	a.run("status", "--local").want(t, 1, "not set up on this machine", "keelson member invite")
+	a.run("status", "--local").want(t, 1, "has never been set up", "in another way", "keelson member invite")
 	a.init().want(t, 0, "All is well")
 	file := a.settings + "/keelson.yaml"
 	intact := read(t, file)

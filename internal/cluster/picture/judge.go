@@ -190,7 +190,7 @@ func (j *judge) serving(e condition.Evidence, holding []condition.Condition) con
 	case e.State == condition.Kept && len(j.Machines) == 1 && j.Machines[0].Local: // its own firewall lets these connections pass
 		e.Text = "as tested from its own machine"
 	case e.State == condition.Broken && len(unheard) > 0: // they may be serving behind a firewall
-		e.Text = "The command could not ask " + remedy.List(unheard)
+		e.Text = "It is not known whether " + remedy.List(unheard) + " can serve"
 	case len(holding) > 0 && !slices.ContainsFunc(j.Machines, func(m *Machine) bool { return m.Stopped == nil }):
 		e = condition.Weigh(condition.KeptUnless(holding...))
 	}
@@ -200,10 +200,10 @@ func (j *judge) serving(e condition.Evidence, holding []condition.Condition) con
 	return e
 }
 
-// takesPart reports whether a machine has made its request, or works with one that has, although the command cannot ask it.
+// takesPart reports whether a machine works with the servers that serve, even if the command cannot ask it.
 func (j *judge) takesPart(m *Machine) bool {
 	if m.Overview != nil {
-		return health.Serves(m.Overview)
+		return health.Serves(m.Overview) || m.knowsLeader() && !j.reports(m, condition.NoLeader) && m.Role != Learner // a follower whose disk is full still forwards
 	}
 	return m.Leads || m.State() == Runs && m.anyObservation(func(s Observation) bool {
 		observer := j.Named(s.by)

@@ -13,10 +13,10 @@ func TestStatusAdvisesSettingsOfKine(t *testing.T) {
 	t.Parallel()
 	server := spawn(t, link(t), "--endpoint="+kinetest.File(t).Endpoint())
 	server.await(ready)
-	status := spawn(t, launch.Binary(t, "keelson"), "status", "--endpoints="+server.socket)
-	status.exits(0, "All is well")
+	status := spawn(t, launch.Binary(t, "keelson"), "status", "--endpoints="+server.socket, "-w", "json")
+	status.exits(0, `"well":true`)
 	text := strings.Join(strings.Fields(status.Output()), " ")
-	for _, want := range []string{"Serving: yes", "Set KEELSON_BACKUP_TO=DESTINATION", "KEELSON_BACKUP_CONTINUOUS=5s"} {
+	for _, want := range []string{"Set KEELSON_BACKUP_TO=DESTINATION", "KEELSON_BACKUP_CONTINUOUS=5s"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the status lacks %q: %s", want, text)
 		}
