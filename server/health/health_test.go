@@ -132,15 +132,6 @@ func TestRaisedQuotaIsOnlyTheServersOwn(t *testing.T) {
 	}
 }
 
-// keelson reclaim frees nothing there, so the status would repeat that advice for ever.
-func TestStoreFullOfSmallKeysNeedsAHigherQuota(t *testing.T) {
-	o := well("a")
-	o.SizeBytes, o.SizeInUseBytes, o.LiveBytes = 950e6, 950e6, 400e6
-	if first := Judge(o)[0].Plan[0]; first.Steps[0].Target != QuotaSetting || len(first.Steps) != 3 {
-		t.Errorf("got %v", remedy.Plan{first})
-	}
-}
-
 // The member with the alarm may have the only good copy.
 func TestCorruptMemberIsReplacedOnlyByChoice(t *testing.T) {
 	o := well("a")

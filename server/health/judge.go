@@ -141,9 +141,7 @@ func (j *judge) makeRoom() remedy.Plan {
 	if j.QuotaBytes <= 0 { // another server has raised the alarm
 		return Reclaim("")
 	}
-	// The rows of small keys take much more than their bytes. So a store can be full of current keys that add up to far less.
-	littleToFree := j.OldBytes+j.Retained.GetBytes() < j.LiveBytes/10 && j.ofQuota(j.SizeInUseBytes) >= NearlyFull
-	if j.ofQuota(j.LiveBytes) >= mostlyLive || littleToFree {
+	if j.ofQuota(j.LiveBytes) >= mostlyLive {
 		return Reclaim("", j.raiseQuota()...)
 	}
 	return Reclaim("").Or(Reclaim("that frees too little", j.raiseQuota()...))
