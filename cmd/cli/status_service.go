@@ -46,8 +46,10 @@ func (c *statusCommand) askStopped(ctx context.Context, p *command.Program, e *p
 	e.Here = &picture.Here{Name: site.Name, Site: site, NextStart: nextStart(ctx, s, nil, site)}
 	if o := &s.Options; s.Unread == nil {
 		founders, _ := o.Others() // the next start reports the error
-		recorded := e.Own != nil && len(e.Own.Others) > 1
-		e.Here.Alone = !o.HasFiles() || !recorded && o.Peers == "" && len(founders) == 0
+		e.Here.Alone = !o.HasFiles() || o.Peers == "" && len(founders) == 0
+		if e.Own != nil { // the record has all machines, and this one
+			e.Here.Alone = !o.HasFiles() || len(e.Own.Others) == 1
+		}
 	}
 	return true
 }

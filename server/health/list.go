@@ -120,8 +120,8 @@ func DropHarmful(all []condition.Condition) {
 		})
 		if blind {
 			all[i].Plan = c.Plan.Without(func(w remedy.Way) bool {
-				// After the quota is raised, a compaction keeps the history that the backup still needs.
-				return w.Loses != "" && w.Steps[0].Target != QuotaSetting || slices.ContainsFunc(w.Steps, func(s remedy.Step) bool {
+				// A store that is nearly full drops old versions by itself, whatever its backup has. So a reclaim takes nothing from the backup.
+				return w.Loses != "" && w.Loses != oldVersions || slices.ContainsFunc(w.Steps, func(s remedy.Step) bool {
 					return slices.Contains(s.Words, "accept") || slices.Contains(s.Words, "--empty")
 				})
 			})

@@ -59,7 +59,7 @@ func TestJoinPromises(t *testing.T) {
 
 func TestNoLossWhileDestinationFails(t *testing.T) {
 	plan := remedy.If("you keep the store", remedy.Run("accept", "keelson", "backup", "accept")).
-		OrIf("you need them", remedy.Run("restore")).Losing("writes").OrIf("it has moved", remedy.PutBack("/mnt/nas"))
+		OrIf("you need them", remedy.Run("restore")).Losing("writes").Or(Reclaim("it is full"))
 	for _, c := range []struct {
 		beside condition.Condition
 		ways   int

@@ -111,15 +111,21 @@ func TestStatusOfAStoppedService(t *testing.T) {
 		},
 	}
 	typo := "line " + strconv.Itoa(strings.Count(intact, "\n")+1)
-	for settings, want := range map[string][]string{intact: {"the server on a is not running"}, intact + "log-level info\n": {file, typo}} {
+	for settings, want := range map[string][]string{intact: nil, intact + "log-level info\n": {file, typo}} {
 		_, err := a.systemd.Systemctl(t.Context(), "stop")
 		assert.OK(t, err)
 		write(t, file, settings)
+		follow := func(want ...string) {
+			var status struct{ Conditions []condition.Condition }
+			assert.OK(t, json.Unmarshal([]byte(a.run("status", "--local", "-w", "json").want(t, 1, want...).stdout), &status))
+			assert.Equal(t, len(status.Conditions), 1)
+			operator.Follow(t, status.Conditions[0].Name, status.Conditions[0].Plan[0], hands)
+		}
+		if settings != intact {
+			follow(want...)
+		}
 		a.run("status").want(t, 1, "\n    systemctl start keelson\n")
-		var status struct{ Conditions []condition.Condition }
-		assert.OK(t, json.Unmarshal([]byte(a.run("status", "--local", "-w", "json").want(t, 1, want...).stdout), &status))
-		assert.Equal(t, len(status.Conditions), 1)
-		operator.Follow(t, status.Conditions[0].Name, status.Conditions[0].Plan[0], hands)
+		follow("the server on a is not running")
 		a.client("status")
 	}
 }

@@ -232,7 +232,20 @@ func (s *scheduled) replaceUnusable(ctx context.Context, l listing) (condition.E
 	if l.refused != nil {
 		text = "a restore would be refused: " + l.refused.Error()
 	}
-	return failing(text, nil), nil
+	if l.chosen.Time.IsZero() {
+		return failing(text, nil), nil
+	}
+	move := remedy.MoveAway(l.obstacle().Name()).Noting("That snapshot is in " + s.place)
+	return failing(text, remedy.If("a restore should choose this store's newest snapshot", move)), nil
+}
+
+// obstacle returns the snapshot that keeps a restore from choosing the store's newest one. A drill raises the revision, so the snapshots
+// of a drill are far above those of the store that goes on.
+func (l listing) obstacle() destination.Snapshot {
+	if beside, ok := errors.AsType[*source.BesideCopyError](l.refused); ok && l.store.Revision >= l.chosen.Revision {
+		return beside.Later // the store is that copy, and a wrong clock has dated one of the two
+	}
+	return l.chosen
 }
 
 // runAndFlush waits for work of the Runner, and then uploads the continuous backup. A restore would refuse a continuous backup that is

@@ -67,6 +67,15 @@ func findSnapshot(ctx context.Context, o Options) (*Source, error) {
 // ErrWhichSnapshot means that a place has only snapshots, and none of them is clearly the newest of one store.
 var ErrWhichSnapshot = errors.New("no snapshot is clearly the newest")
 
+// BesideCopyError is ErrWhichSnapshot for a snapshot of a restored copy, after which the original store has made another.
+type BesideCopyError struct{ Copy, Later destination.Snapshot }
+
+func (e *BesideCopyError) Error() string {
+	return fmt.Sprintf("%v: %s is of a restored copy, and the store has made %s since", ErrWhichSnapshot, e.Copy.Name(), e.Later.Name())
+}
+
+func (e *BesideCopyError) Unwrap() error { return ErrWhichSnapshot }
+
 // ChooseSnapshot returns the snapshot that a restore takes from a sorted listing. With an error it returns the last one, if there is any.
 func ChooseSnapshot(ctx context.Context, place destination.Target, all []destination.Snapshot) (last destination.Snapshot, notes []string, _ error) {
 	all = slices.DeleteFunc(slices.Clone(all), func(b destination.Snapshot) bool { return b.Mark == destination.Accepted })
@@ -89,7 +98,7 @@ func ChooseSnapshot(ctx context.Context, place destination.Target, all []destina
 		case b.Cluster != last.Cluster && !(related && restoreBetween): // only a restore explains another cluster ID
 			return last, nil, fmt.Errorf("%w: %s has those of the clusters %x and %x", ErrWhichSnapshot, place, b.Cluster, last.Cluster)
 		case related && restoreBetween && b.Time.After(last.Time): // the original has run on after the restore, which may have been a drill
-			return last, nil, fmt.Errorf("%w: %s is of a restored copy, and the store has made %s since", ErrWhichSnapshot, last.Name(), b.Name())
+			return last, nil, &BesideCopyError{Copy: last, Later: b}
 		case found.Lacked():
 			return last, nil, fmt.Errorf("%w: %s is the last, but lacks writes of %s", ErrWhichSnapshot, last.Name(), b.Name())
 		case found == standing.Waived:
