@@ -33,8 +33,8 @@ var _ = bringsAbout(condition.StorageFailing, func(t *testing.T) situation {
 		_, err := pb.NewKVClient(s.conn).Put(t.Context(), &pb.PutRequest{Key: []byte("k")})
 		return err != nil
 	})
-	s.awaitStatus(firstStepIs(remedy.ActionExecute, condition.StorageFailing))
-	return situation{server: s, keeps: "saved", hands: executes(t, db)}
+	s.awaitText(condition.StorageFailing, "has locked a table")
+	return situation{server: s, way: 1, keeps: "saved", hands: executes(t, db)}
 })
 
 func executes(t *testing.T, db *pg.Server) operator.Hands {
