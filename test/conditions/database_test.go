@@ -18,12 +18,6 @@ import (
 	"github.com/keelson-io/keelson/test/kit/pg"
 )
 
-func firstStepIs(action remedy.Action, name condition.Name) func(status) bool {
-	return func(st status) bool {
-		return st.has(name) && len(st.find(name).Plan) > 0 && st.find(name).Plan[0].Steps[0].Action == action
-	}
-}
-
 var _ = bringsAbout(condition.StorageFailing, func(t *testing.T) situation {
 	db := pg.Run(t, pg.Options{})
 	s := serve(t, "--datastore="+db.URL("postgres"))
