@@ -1,6 +1,7 @@
-// Package condition lists the states of a server that need an operator. Each has a fixed name, a severity, one sentence, and a remedy.
+// Package condition lists the states of a server that need an operator. Each has a fixed name, a severity, and a sentence that says what was seen.
+// [Kinds] has the advice that fits every cause.
 //
-// The part that finds the cause calls [List.Set] for as long as it lasts, and [List.Clear] afterwards. A List remembers nothing between
+// The part that sees such a state calls [List.Set] for as long as it lasts, and [List.Clear] afterwards. A List remembers nothing between
 // runs. So a condition that must outlast a restart needs a durable cause, such as an object in the backup.
 //
 // A part that would have to look for the cause registers a check with [List.Watch] instead. Every view shows this one list: keelson status,
@@ -9,7 +10,7 @@
 // The absence of conditions only means that no known trouble was noticed. So a List also has four promises, which need evidence:
 // see [List.Prove].
 //
-// The package knows nothing of the rest of the project.
+// The package knows no store and no flags.
 package condition
 
 import (

@@ -120,7 +120,7 @@ func DropHarmful(all []condition.Condition) {
 		})
 		if blind {
 			all[i].Plan = c.Plan.Without(func(w remedy.Way) bool {
-				// A store that is nearly full drops old versions by itself, whatever its backup has. So a reclaim takes nothing from the backup.
+				// A reclaim stays: it loses no current value, and a full store takes no writes without it. It can leave a gap in the backup.
 				return w.Loses != "" && w.Loses != oldVersions || slices.ContainsFunc(w.Steps, func(s remedy.Step) bool {
 					return slices.Contains(s.Words, "accept") || slices.Contains(s.Words, "--empty")
 				})

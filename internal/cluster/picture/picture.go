@@ -12,7 +12,7 @@
 //
 // history.go has the rules for a restore, a rejoin and a recovery.
 //
-// The package does no I/O, and reads no clock.
+// The judgement reads no clock.
 package picture
 
 import (

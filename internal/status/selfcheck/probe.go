@@ -75,7 +75,7 @@ func (r probeRound[T]) run(caller context.Context, targets []T) (errs []error, o
 		})
 	}
 	all.Wait()
-	// The other side gives up on a slow handshake. A dial needs less CPU time than a whole probe, so it has had enough if any probe has.
+	// A lack of CPU time can make a probe late, or make the other side hang up. It explains a dial that timed out only if no probe succeeded.
 	explained := func(err error) bool { return late(err) || hungUp(err) || timedOut(err) && !slices.Contains(errs, nil) }
 	starved := lost() >= starvedAfter && slices.ContainsFunc(errs, explained)
 	return errs, !starved && !outOfTime(caller)
